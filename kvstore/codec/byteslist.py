@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
+from io import BytesIO
 from struct import Struct, error
-from typing import Final
+from typing import Final, cast
 
 import google_crc32c
 
@@ -56,6 +57,8 @@ def encode_list(strings: Sequence[bytes]) -> bytes:
 def encode_optional_list(strings: Sequence[bytes | None]) -> bytes:
     """Encodes a list that may contain None, which is distinct from an empty string."""
     count = len(strings)
+    if None not in strings:
+        return encode_list(cast("Sequence[bytes]", strings))
     lengths = [ABSENT if string is None else len(string) for string in strings]
     present = [string for string in strings if string is not None]
     return b"".join((_U32.pack(count), u32s(count).pack(*lengths), *present))
@@ -72,13 +75,11 @@ def decode_list(data: bytes, offset: int = 0, count_max: int = ABSENT) -> tuple[
         if end <= len(data):
             return [data[position:end]], end
     lengths, position = _lengths(data, offset, count_max)
-    strings: list[bytes] = []
-    for length in lengths:
-        end = position + length
-        strings.append(data[position:end])
-        position = end
-    _check_end(data, position)
-    return strings, position
+    end = position + sum(lengths)
+    _check_end(data, end)
+    stream = BytesIO(data)  # shares the bytes
+    stream.seek(position)
+    return list(map(stream.read, lengths)), end
 
 
 def decode_optional_list(

@@ -40,6 +40,8 @@ _REQUEST: Final = Struct("<BBII")
 _WIDE_REQUEST: Final = Struct("<BBIIBQ")
 _PAGE: Final = Struct("<BB")
 _WIDE_PAGE: Final = Struct("<BBQQ")
+_EMPTY_PAGE: Final = _PAGE.pack(SCAN_FORMAT, False) + 2 * encode_list([])
+"""What most partitions return for a short listing."""
 
 
 @unique
@@ -57,6 +59,9 @@ class ViewAction(IntEnum):
     """Keeps the view alive without reading."""
     CLOSE = 4
     """Closes the view without reading."""
+
+
+_VIEW_ACTIONS: Final = tuple(ViewAction)
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -156,12 +161,12 @@ def decode_scan(data: bytes) -> Scan:
         formats = f"{SCAN_FORMAT} or {WIDE_SCAN_FORMAT}"
         raise CodecError(f"{len(data)} bytes are not a scan of format {formats}")
     _format, flags, limit, bytes_max, *of_view = header.unpack_from(data)
-    action, view = of_view or (ViewAction.NONE, 0)
+    action, view = of_view or (0, 0)
     bounds, position = decode_optional_list(data, header.size, 2)
     known = _KEYS_ONLY | _REVERSE | _COUNT if is_wide else _KEYS_ONLY
     if len(bounds) != 2 or bounds[0] is None or position != len(data) or flags & ~known:
         raise CodecError("a scan has a start, an end and known flags")
-    if action > ViewAction.CLOSE or (is_wide and not (flags & ~_KEYS_ONLY or action or view)):
+    if action >= len(_VIEW_ACTIONS) or (is_wide and not (flags & ~_KEYS_ONLY or action or view)):
         raise CodecError(
             f"a scan of format {WIDE_SCAN_FORMAT} needs a valid option that format 1 lacks"
         )
@@ -173,13 +178,15 @@ def decode_scan(data: bytes) -> Scan:
         bool(flags & _KEYS_ONLY),
         bool(flags & _REVERSE),
         bool(flags & _COUNT),
-        ViewAction(action),
+        _VIEW_ACTIONS[action],
         view,
     )
 
 
 def encode_page(page: Page) -> bytes:
     """Encodes a page in the lowest format that can represent it."""
+    if not (page.keys or page.more or page.revision or page.count):
+        return _EMPTY_PAGE
     if page.revision or page.count:
         header = _WIDE_PAGE.pack(WIDE_SCAN_FORMAT, page.more, page.revision, page.count)
     else:
@@ -189,6 +196,8 @@ def encode_page(page: Page) -> bytes:
 
 def decode_page(data: bytes) -> Page:
     """Decodes a page. Raises CodecError if `data` is malformed."""
+    if data == _EMPTY_PAGE:
+        return Page([], [], False)
     is_wide = data[:1] == _WIDE
     header = _WIDE_PAGE if is_wide else _PAGE
     if len(data) < header.size or not (is_wide or data[0] == SCAN_FORMAT) or data[1] > 1:

@@ -311,7 +311,7 @@ class Host:
         if request.continues_scan:
             resume = partial(self._continue_scan, group, request)
             self._gate.in_turn(request, expires_in_ticks, resume)
-        elif replica is not None and replica.is_leader:
+        elif request.keys and replica is not None and replica.is_leader:
             self._gate.when_cached(group, request, expires_in_ticks, self._proposer.read)
         else:
             self._proposer.read(group, request, expires_in_ticks)

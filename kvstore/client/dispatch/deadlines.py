@@ -17,9 +17,9 @@ timeout*, which begins anew whenever the job's bytes move, however thin the link
 from __future__ import annotations
 
 import math
-from asyncio import AbstractEventLoop, TimerHandle
+from asyncio import AbstractEventLoop, Future, TimerHandle
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Any, Final
 
 RESOLUTION_S: Final = 0.01
 GRACE_S_MAX: Final = 1.0
@@ -77,6 +77,17 @@ class DeadlineTimer:
         earliest_s = self._sweep(now_s)
         if earliest_s < math.inf:
             self.schedule(earliest_s)
+
+
+def set_idle_timeout(page: Future[Any], silence_s: float) -> None:
+    """Leaves the request for `page` at least `silence_s` after each progress of its node."""
+    # A table of futures would need a callback of the event loop for each page.
+    page.idle_timeout_s = silence_s  # type: ignore[attr-defined]
+
+
+def idle_timeout_of(future: Future[Any]) -> float:
+    """Returns the seconds that `set_idle_timeout` has given `future`, or 0."""
+    return float(getattr(future, "idle_timeout_s", 0.0))
 
 
 def timeouts_until(loop: AbstractEventLoop, deadline_s: float) -> Iterator[float]:

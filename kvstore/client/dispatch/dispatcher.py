@@ -19,7 +19,12 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from kvstore.client.consistency import Receipt, ReceiptFuture
-from kvstore.client.dispatch.deadlines import EXTEND_EVERY_S, DeadlineTimer, timeouts_until
+from kvstore.client.dispatch.deadlines import (
+    EXTEND_EVERY_S,
+    DeadlineTimer,
+    idle_timeout_of,
+    timeouts_until,
+)
 from kvstore.client.dispatch.known_indexes import KnownIndexes
 from kvstore.client.dispatch.lane import RETRY_MARGIN_S, SLOW_S, Lane, Queue, Schedule
 from kvstore.client.dispatch.last_results import releasing_write
@@ -125,8 +130,6 @@ class Dispatcher:
         """Sessions that threads used without the dispatcher, to be released on close."""
         self.idle_timeout_s = 0.0
         """In the client of a bulk job, the timeout of all operations after any progress; else 0."""
-        self._idle_timeouts_s: dict[asyncio.Future[Any], float] = {}
-        """The same for single operations, by their futures."""
         self._waits_in_doubt: dict[asyncio.Future[Any], Callable[[], bool]] = {}
         self._extended_s: dict[ReplicaId, float] = {}
         self._endpoints = endpoints
@@ -266,8 +269,9 @@ class Dispatcher:
             bound = floor
         elif not isinstance(bound, int):
             bound = bound.get(partition, 0)
-        outbox = self._outbox(AHEAD_VARIANTS.get(kind, kind) if bound > floor else kind)
-        queue = outbox.queues[partition]
+        if bound > floor:
+            kind = AHEAD_VARIANTS.get(kind, kind)
+        queue = (self._outboxes.get(kind) or self._outbox(kind)).queues[partition]
         future = self._enqueue(queue, body, 0, deadline_s, receipts)
         queue.section.bounds.append(bound)
         return future
@@ -541,16 +545,9 @@ class Dispatcher:
 
     # --- deadlines and closing
 
-    def set_idle_timeout(self, future: asyncio.Future[Any], silence_s: float) -> None:
-        """Leaves the operation of `future` at least `silence_s` after each progress of its node."""
-        self._idle_timeouts_s[future] = silence_s
-        future.add_done_callback(self._idle_timeouts_s.pop)
-
     def extend_deadlines(self, replica: ReplicaId) -> None:
         """Restarts the idle timeouts of the operations that wait for the node `replica`, because
         a large request or response of that node has made progress."""
-        if not (self.idle_timeout_s or self._idle_timeouts_s):
-            return
         now_s = self.loop.time()
         if now_s < self._extended_s.get(replica, -math.inf) + EXTEND_EVERY_S:
             return
@@ -561,9 +558,9 @@ class Dispatcher:
             leader = self.routing.routes[queue.partition].leader
             if queue.has_pending and leader and (leader == replica or queue.lane in lanes):
                 sections += queue.sections
-        for section in sections:
+        for section in [each for each in sections if self.idle_timeout_s or each.is_single]:
             for position, future in enumerate(section.futures):
-                silence_s = self._idle_timeouts_s.get(future, self.idle_timeout_s)
+                silence_s = idle_timeout_of(future) or self.idle_timeout_s
                 if silence_s and section.deadlines[position] < now_s + silence_s:
                     section.deadlines[position] = now_s + silence_s
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Any, Final
 
-from kvstore.client.consistency import Receipt, checked_receipts
+from kvstore.client.consistency import checked_receipts
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.key_calls import ReadCache
 from kvstore.client.dispatch.levels import fresh_limits, require_versioned_rules
@@ -53,7 +53,7 @@ async def get_each(
     for key in full_keys:
         dispatcher.routing.limits.check_key(key)
     near = None if is_plain or receipts is not None else near_cache
-    records: dict[bytes, Any] = {} if near is None else await near.records(full_keys, consistency)
+    cached = {} if near is None else await near.records(full_keys, consistency)
 
     def submit(key: bytes, _argument: bytes) -> Future[Any]:
         if is_plain:
@@ -61,19 +61,16 @@ async def get_each(
         pending = dispatcher.query(kind, dispatcher.partition_of(key), key, deadline_s, bound)
         return pending if near is None else ensure_future(near.read(key, pending))
 
-    distinct_receipts: dict[Receipt, None] = {}
-    uncached = {key: b"" for key in full_keys if key not in records}
-    for key, result in (await submit_each(uncached, submit)).items():
+    uncached = {key: b"" for key in full_keys if key not in cached} if cached else full_keys
+    results = await submit_each(uncached, submit)
+    for result in results.values():
         if isinstance(result, KVStoreError):
             raise result
-        records[key] = result
-        if not is_plain:
-            records[key], receipt = result
-            distinct_receipts[receipt] = None
     if receipts is not None:
-        receipts.extend(distinct_receipts)
-    found = {key[len(prefix) :]: records[key] for key in full_keys}
-    return {key: record for key, record in found.items() if record is not None}
+        receipts.extend(dict.fromkeys([receipt for _, receipt in results.values()]))
+    if not is_plain:
+        results = {key: cached[key] if key in cached else results[key][0] for key in full_keys}
+    return {key[len(prefix) :]: record for key, record in results.items() if record is not None}
 
 
 def _full_keys(prefix: bytes, keys: Any) -> dict[bytes, bytes]:

@@ -108,12 +108,10 @@ def parse_range(
     """
     first, last = optional_bytes("start", start), optional_bytes("end", end)
     common = client_prefix + (optional_bytes("prefix", prefix) or b"")
-    ends = [None if last is None else client_prefix + last, prefix_end(common)]
-    return ScanRange(
-        max(common, client_prefix + (first or b"")),
-        min((each for each in ends if each is not None), default=None),
-        checked_limit(limit),
-    )
+    after = prefix_end(common)
+    if last is not None and (after is None or client_prefix + last < after):
+        after = client_prefix + last
+    return ScanRange(max(common, client_prefix + (first or b"")), after, checked_limit(limit))
 
 
 def parse_scan_arguments(
@@ -132,11 +130,8 @@ def parse_scan_arguments(
 
     Raises InvalidArgument if the cursor is invalid, or belongs to another range or direction.
     """
-    key_range = replace(
-        parse_range(client_prefix, prefix, start, end, limit),
-        keys_only=keys_only,
-        reverse=checked_flag("reverse", reverse),
-    )
+    key_range = parse_range(client_prefix, prefix, start, end, limit)
+    key_range.keys_only, key_range.reverse = keys_only, checked_flag("reverse", reverse)
     if (between := optional_bytes("separator", separator)) is not None:
         if not between:
             raise InvalidArgument("separator is empty; give one such as '/', or omit it")

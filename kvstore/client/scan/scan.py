@@ -16,8 +16,7 @@ import contextlib
 from asyncio import Future, TimerHandle
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from dataclasses import replace
-from heapq import heapify, heappop, heapreplace
-from math import isqrt
+from math import ceil, sqrt
 from random import Random
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar, cast
 
@@ -27,6 +26,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import scan_section_for
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX
 from kvstore.client.lock_records import is_lock_record
+from kvstore.client.scan.merge import RowMerger
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan_part import (
     LEVEL_KEYS_MIN,
@@ -50,24 +50,14 @@ Convert = Callable[[bytes, bytes], T | None]
 BUFFER_BYTES_TARGET: Final = 8 << 20
 """The target for the bytes that one scan buffers: two pages per partition, in total."""
 PAGE_BYTES_MIN: Final = 32 << 10
+_LIMIT_MAX: Final = 1 << 30
+"""More keys than any page has. A request has 32 bits for its limit."""
 KEEP_ALIVE_AFTER_S: Final = 5.0
 """A snapshot that was idle this long gets a keep-alive. A partition may have no keys in a long
 stretch of the range, and the reader may pause.
 """
 PAUSE_S_MAX: Final = 600.0
 """After a pause this long, keep-alives stop and the nodes release the scan's snapshots."""
-
-
-class _DescendingKey:
-    """A key that sorts in descending order, for reverse scans."""
-
-    __slots__ = ("key",)
-
-    def __init__(self, key: bytes) -> None:
-        self.key = key
-
-    def __lt__(self, other: _DescendingKey) -> bool:
-        return self.key > other.key
 
 
 class ScanMerger:
@@ -79,6 +69,7 @@ class ScanMerger:
         self.start = key_range.start
         self._pages = pages
         self._since = since
+        self._cluster_id = since.cluster_id
         self.is_consistent = since.view != 0
         self.last = since.last
         """The last key that was yielded."""
@@ -97,7 +88,11 @@ class ScanMerger:
 
     def cursor(self, last: bytes | None) -> str:
         """Returns the cursor that resumes after the key `last`."""
-        return encode_cursor(replace(self._since, last=last, view=0, revisions={}))
+        return self._encode_cursor(last, 0, {})
+
+    def _encode_cursor(self, last: bytes | None, view: int, revisions: dict[int, int]) -> str:
+        since = replace(self._since, cluster_id=self._cluster_id)
+        return encode_cursor(replace(since, last=last, view=view, revisions=revisions))
 
     def pin(self) -> str:
         """Keeps the scan's snapshots open, and returns a cursor for resuming the scan in them."""
@@ -107,7 +102,7 @@ class ScanMerger:
                 "entry and before its end"
             )
         self._is_pinned = True
-        return encode_cursor(replace(self._since, last=self.last, revisions=self.revisions))
+        return self._encode_cursor(self.last, self._since.view, self.revisions)
 
     async def entries(
         self,
@@ -125,29 +120,24 @@ class ScanMerger:
         if self.is_consistent:
             self._keep_alive_later(dispatcher)
         limit = self._range.limit
-        order: Callable[[bytes], Any] = _DescendingKey if self._range.reverse else bytes
+        merger = RowMerger(parts, self._range.reverse)
         try:
-            firsts = [(number, await part.next_page()) for number, part in enumerate(parts)]
-            heap = [(order(row[0]), number, row) for number, row in firsts if row is not None]
-            heapify(heap)
+            rows = await merger.next_rows()
             if self.is_consistent:
                 revisions = [part.revision for part in parts]
                 self.revisions = {n: at for n, at in enumerate(revisions) if at is not None}
-            while heap and self._yielded != limit:
-                _, number, (key, record) = heap[0]
-                # Several partitions may have keys of the same name.
-                entry = None if key == self.last else convert(key[prefix_bytes:], record)
-                self.last = key
-                if entry is not None:
-                    yield entry
-                    self._yielded += 1
-                row = next(parts[number].rows, None)
-                if row is None and self._yielded != limit:
-                    row = await parts[number].next_page()
-                if row is None:
-                    heappop(heap)
-                else:
-                    heapreplace(heap, (order(row[0]), number, row))
+            while rows:
+                for key, record in rows:
+                    # Several partitions may have keys of the same name.
+                    entry = None if key == self.last else convert(key[prefix_bytes:], record)
+                    self.last = key
+                    if entry is not None:
+                        yield entry
+                        self._yielded += 1
+                        if self._yielded == limit:
+                            return
+                rows.clear()  # before further pages arrive
+                rows = await merger.next_rows()
         except asyncio.CancelledError:
             self.was_interrupted = True
             self._close(dispatcher)
@@ -173,7 +163,7 @@ class ScanMerger:
             raise InvalidArgument(
                 f"the cursor pins {len(since.revisions)} partitions; there are {partitions}"
             )
-        self._since = replace(since, cluster_id=cluster_id)
+        self._cluster_id = cluster_id
         rest = key_range if since.last is None else key_range.rest_after(since.last)
         if rest.is_empty:
             return []
@@ -185,9 +175,9 @@ class ScanMerger:
         if key_range.separator:
             limit = LEVEL_KEYS_MIN
         elif key_range.limit is not None:
-            # Hashing rarely gives a partition more than four standard deviations above its share.
-            share = -(-key_range.limit // len(scanned))
-            limit = min(key_range.limit, share + 4 * isqrt(share) + 2)
+            # Hashing rarely gives a partition more than three standard deviations above its share.
+            share = min(key_range.limit, _LIMIT_MAX) / len(scanned)
+            limit = min(key_range.limit, ceil(share + 3 * sqrt(share)) + 1)
         action = ViewAction.NONE
         if since.view:
             action = ViewAction.READ if since.revisions else ViewAction.OPEN
@@ -404,8 +394,10 @@ def only_key(key: bytes, _record: bytes) -> bytes:
 
 async def next_entries(scan: AsyncScan[T], count: int) -> list[T]:
     """Returns the next `count` entries of `scan`, or fewer at its end."""
+    if scan._merge.was_interrupted:
+        raise interrupted_error()
     entries: list[T] = []
-    async for entry in scan:
+    async for entry in scan._entries:
         entries.append(entry)
         if len(entries) == count:
             break

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from asyncio import Future
-from collections.abc import Iterator
 from dataclasses import replace
-from itertools import repeat
 from typing import Final, Protocol
 
 from kvstore.client.consistency import Receipt
+from kvstore.client.dispatch.deadlines import set_idle_timeout
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import FreshnessBound, ScanSection
 from kvstore.client.dispatch.sections import Section
@@ -30,9 +29,6 @@ _QUICK_START_S: Final = 0.5
 LEVEL_KEYS_MIN: Final = 16
 """The keys in the first and smallest page of a scan that lists one level."""
 _LEVEL_KEYS_MAX: Final = 4096
-
-Row = tuple[bytes, bytes]
-"""A key and its stored record. The record is empty in a keys-only scan."""
 
 
 class PageSource(Protocol):
@@ -78,7 +74,7 @@ class LivePageSource:
         page = dispatcher.query(
             self.kind, partition, self._body, deadline_s, self.bound, self.receipts
         )
-        dispatcher.set_idle_timeout(page, self.timeout_s)
+        set_idle_timeout(page, self.timeout_s)
         return page
 
 
@@ -111,52 +107,54 @@ class PartitionScan:
         """The snapshot's revision. None until the first page has arrived."""
         self.has_view = query.view != 0
         """Whether a snapshot of this partition was requested, and has pages left to fetch."""
-        self.rows: Iterator[Row] = iter(())
-        """The remaining rows of the current page."""
+        self.keys: list[bytes] = []
+        self.records: list[bytes] = []
+        """The remaining rows of the current page. Each record is empty in a keys-only scan."""
         self._requested_s = self._since_s = 0.0
-        self._is_over = False
+        self.has_more_pages = True
+        self._last = b""
+        """The last key of the current page, from which the next page continues."""
         self._next: Future[Page] | None = self._fetch()
 
-    async def next_page(self) -> Row | None:
-        """Advances to the next page and returns its first row, or None at the end."""
-        while not self._is_over:
-            self.rows = iter(())  # free the current page before waiting for the next
-            future = self._next = self._next or self._fetch()
-            has_page = future.done() and future.exception() is None
-            page = future.result() if has_page else await self._await_page(future)
-            self._next = None
-            if self._query.view:
-                self._check_revision(page)
-            self._is_over = not (page.more and page.keys)
-            if page.keys:
-                keys = self._names_in(page) if self._rest.separator else page.keys
-                self.rows = zip(keys, page.records or repeat(b""), strict=False)
-                if page.more:
-                    self._continue_after(page)
-                return next(self.rows)
-        return None
+    async def next_page(self) -> None:
+        """Waits for the next page, and fills `keys` and `records`. Only the last can be empty."""
+        future = self._next or self._fetch_rest(exceeds_share=True)
+        if future is None:
+            return
+        has_page = future.done() and future.exception() is None
+        page = future.result() if has_page else await self._await_page(future)
+        self._next, self.has_more_pages = None, False
+        if self._query.view:
+            self._check_revision(page)
+        if page.keys:
+            self.keys = self._names_in(page) if self._rest.separator else list(page.keys)
+            self.records = list(page.records) or [b""] * len(self.keys)
+            if page.more:
+                self._last, self.has_more_pages = page.keys[-1], True
+                # A scan with a limit will hardly need more than a partition's share.
+                if self._rest.separator or len(page.keys) != self._query.limit:
+                    self._fetch_rest(exceeds_share=False)
 
-    def _continue_after(self, page: Page) -> None:
-        """Prefetches the page after `page`, unless a scan with a limit will hardly need it."""
-        query, rest = self._query, self._rest.rest_after(page.keys[-1])
-        has_share = len(page.keys) == query.limit and not rest.separator
-        # A partition that needs more than its share may have all keys, as with a hash tag.
-        limit = min(rest.limit or 0, 4 * query.limit) if has_share else query.limit
-        action = ViewAction.READ if query.view else ViewAction.NONE
+    def _fetch_rest(self, *, exceeds_share: bool) -> Future[Page] | None:
+        """Requests the page after the current one. Returns None if no key can follow."""
+        query, rest = self._query, self._rest.rest_after(self._last)
+        if rest.is_empty:
+            self.has_more_pages = False
+            return None
         self._query = Scan(
             rest.start,
             rest.end,
-            limit,
+            # A partition that needs more than its share may have all keys, as with a hash tag.
+            min(rest.limit or 0, 8 * query.limit) if exceeds_share else query.limit,
             query.bytes_max,
             query.keys_only,
             query.reverse,
             False,
-            action,
+            ViewAction.READ if query.view else ViewAction.NONE,
             query.view,
         )
-        self._rest, self._is_over = rest, rest.is_empty
-        if not (has_share or self._is_over):
-            self._next = self._fetch()
+        self._rest, self._next = rest, self._fetch()
+        return self._next
 
     def _names_in(self, page: Page) -> list[bytes]:
         """Returns the distinct names of the keys in `page`, and sizes the next page by them.

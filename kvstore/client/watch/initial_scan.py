@@ -16,6 +16,7 @@ from typing import Final
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.dispatch.deadlines import set_idle_timeout
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.scan.ranges import ScanRange
@@ -131,7 +132,7 @@ class InitialScan:
             for each in self._partitions
         ]
         for request in requests:
-            self._dispatcher.set_idle_timeout(request, timeout_s)
+            set_idle_timeout(request, timeout_s)
         pages = await _pages_if_small(requests)
         if pages is None:
             return False

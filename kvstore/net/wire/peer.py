@@ -371,6 +371,8 @@ def _decode_leadership(
         raise CodecError(
             f"leadership checks have {ROW_LENGTH} numbers each, not {len(numbers)} in all"
         )
+    if not message.stays:
+        return message_type(sender, to, numbers)
     rows = len(numbers) // ROW_LENGTH
     member_epochs = decode_member_epochs(replica_of(sender), replica_of(to), message.stays, rows)
     return message_type(

@@ -152,6 +152,7 @@ def submit_sections(
     requests: list[Request] = []
     kinds, bodies = request.kinds[:], request.bodies[:]
     scans: dict[bytes, Scan] = {}  # a listing sends all partitions the same scan
+    user = ""
     for slot, number in enumerate(request.partition_ids[:]):
         kind, body = kinds[slot], bodies[slot]
         try:
@@ -163,14 +164,15 @@ def submit_sections(
                 write = WriteRequest(reply, slot, body)
                 requests.append(write)
                 host.write(group_of(partition), write, expires_in_ticks)
+            elif kind == _SCAN and body in scans:
+                read = ReadRequest(reply, slot, scans[body])
+                read.user = user
+                requests.append(read)
+                host.read(group_of(partition), read, expires_in_ticks)
             else:
-                if kind == _SCAN and body in scans:
-                    read = ReadRequest(reply, slot, scans[body])
-                    read.user = current_user()
-                else:
-                    read = decode_read_request(reply, slot, kind, body, partitions, limits, rights)
-                    if kind == _SCAN and read.scan is not None:
-                        scans[body] = read.scan
+                read = decode_read_request(reply, slot, kind, body, partitions, limits, rights)
+                if kind == _SCAN and read.scan is not None:
+                    scans[body], user = read.scan, read.user
                 requests.append(read)
                 submit_read(host, partition, read, expires_in_ticks)
         except (InvalidArgument, CodecError, OperationsDenied, Unavailable) as problem:

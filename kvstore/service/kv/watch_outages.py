@@ -15,6 +15,7 @@ from typing import Final
 
 from kvstore.client import AsyncClient
 from kvstore.client.base import ensure_connected
+from kvstore.client.dispatch.deadlines import set_idle_timeout
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import EMPTY_SCAN, IndexScans
 from kvstore.client.scan.ranges import ScanRange
@@ -112,7 +113,7 @@ class WatchOutages:
 
         async def read(partition: int) -> None:
             page = dispatcher.query(IndexScans, PartitionId(partition), EMPTY_SCAN, deadline_s)
-            dispatcher.set_idle_timeout(page, self._failover_s)
+            set_idle_timeout(page, self._failover_s)
             await page
 
         results = await asyncio.gather(*map(read, partitions), return_exceptions=True)

@@ -345,9 +345,7 @@ class RocksEngine:
     ) -> PageReader:
         """Returns the reader of a page that began at `began_s`, with this engine's time limit."""
         until_s = began_s + self._page_s_max * (_REVERSE_TIME_FACTOR if reverse else 1)
-        return PageReader(
-            limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse, until_s=until_s
-        )
+        return PageReader(limit, bytes_max, keys_only, reverse, until_s)
 
     def _read(self, reader: PageReader, start: bytes, end: bytes | None, readahead: int) -> None:
         if end is None:

@@ -40,7 +40,7 @@ class RocksIterator(Protocol):
         """Whether the iterator is positioned at a key."""
 
     def key(self) -> bytes:
-        """Returns the current key."""
+        """Returns the current key. An iterator that is not valid returns None instead."""
 
     def value(self) -> bytes:
         """Returns the current value."""
@@ -63,16 +63,15 @@ class PageReader:
     """
 
     def __init__(
-        self, *, limit: int, bytes_max: int, keys_only: bool, reverse: bool, until_s: float
+        self, limit: int, bytes_max: int, keys_only: bool, reverse: bool, until_s: float
     ) -> None:
         self._until_s = until_s
         self._limit = limit
-        self._bytes_max = bytes_max
+        self._bytes_left = bytes_max
         self._keys_only = keys_only
         self._reverse = reverse
         self._keys: list[bytes] = []
         self._values: list[bytes] = []
-        self._size = 0
         self.more = False
         """Whether the page is full, and another key follows."""
 
@@ -83,33 +82,36 @@ class PageReader:
 
     def read(self, iterator: RocksIterator, start: bytes, end: bytes | None = None) -> None:
         """Reads [start, end) into the page until it is full. `end` None is the iterator's bound."""
-        valid, key_of, value_of = iterator.valid, iterator.key, iterator.value
-        step = iterator.prev if self._reverse else iterator.next
-        seek = _seek_last if self._reverse else _seek_first
-        has_any, final = seek(iterator, start, end)
-        keys, values, size = self._keys, self._values, self._size
-        limit, bytes_max, keys_only = self._limit, self._bytes_max, self._keys_only
-        while has_any and valid():
-            count = len(keys)
-            if count == limit or (
-                count % _KEYS_PER_CLOCK_CHECK == 1 and monotonic() > self._until_s
-            ):
-                self.more = True
-                return
-            key = key_of()
+        has_any, final = (_seek_last if self._reverse else _seek_first)(iterator, start, end)
+        if has_any and iterator.valid():
+            self.more = self._read_through(iterator, final)
+        if not self.more:
+            iterator.status()
+
+    def _read_through(self, iterator: RocksIterator, final: bytes | None) -> bool:
+        """Reads up to the key `final`, or to the iterator's end. Returns whether the page was full
+        before that."""
+        key_of: Callable[[], bytes | None] = iterator.key
+        value_of, step = iterator.value, iterator.prev if self._reverse else iterator.next
+        keys, values, keys_only = self._keys, self._values, self._keys_only
+        key, bytes_left = key_of(), self._bytes_left
+        for count in range(len(keys), self._limit):
+            if key is None or (count % _KEYS_PER_CLOCK_CHECK == 1 and monotonic() > self._until_s):
+                break
             value = b"" if keys_only else value_of()
-            size += len(key) + len(value)
-            if keys and size > bytes_max:
-                self.more = True
-                return
+            bytes_left -= len(key) + len(value)
+            if bytes_left < 0 and count:
+                break
             keys.append(key)
             if not keys_only:
                 values.append(value)
             if key == final:
+                key = None
                 break
             step()
-        self._size = size
-        iterator.status()
+            key = key_of()
+        self._bytes_left = bytes_left
+        return key is not None
 
     def read_skipping_empty(
         self, empty: EmptyRanges, open_iterator: OpenIterator, start: bytes, end: bytes

@@ -527,3 +527,7 @@ def test_any_scan_resumed_in_any_steps_returns_the_sorted_range(
             assert found == sorted((k for k in keys if low <= k < high), reverse=reverse)
 
     asyncio.run(run())
+
+
+async def test_a_limit_may_be_of_any_size(kv: AsyncClient, filled: Entries) -> None:
+    assert await keys_of(kv.scan_keys(limit=2**63)) == sorted(filled)
