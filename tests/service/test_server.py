@@ -173,7 +173,7 @@ async def test_the_preface_may_arrive_byte_by_byte(door: LocalServer) -> None:
 @pytest.mark.parametrize(
     "said",
     [
-        b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
+        b"*1\r\n$4\r\nPING\r\n",
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(300),
         bytes(range(256)) * 20,
         SETTINGS,
@@ -184,7 +184,7 @@ async def test_the_preface_may_arrive_byte_by_byte(door: LocalServer) -> None:
         OPENING + frames.frame(FrameType.HEADERS, frames.END_HEADERS, 1, b"\xff"),
     ],
     ids=[
-        "HTTP/1.1",
+        "Redis",
         "TLS",
         "noise",
         "no preface",

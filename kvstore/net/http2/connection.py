@@ -39,6 +39,16 @@ PREFACE: Final = frames.PREFACE[3]
 """The client preface parses as an oversized frame of this type."""
 _PREFACE_BYTES: Final = len(frames.PREFACE)
 _OTHER_PROTOCOL: Final = "it does not speak HTTP/2, as nodes of kvstore do"
+_HTTP1_METHODS: Final = (b"GET ", b"HEAD ", b"PUT ", b"POST ", b"DELETE ", b"PATCH ", b"OPTIONS ")
+_HTTP1_ADVICE: Final = (
+    b"This is the gRPC port of a kvstore node. For curl and other HTTP clients, start a gateway\n"
+    b"with `kvstore http` or `kvstore local up --http`, and use its port, by default 7080.\n"
+)
+_HTTP1_RESPONSE: Final = (
+    b"HTTP/1.1 505 HTTP Version Not Supported\r\nContent-Type: text/plain\r\nConnection: close\r\n"
+    + f"Content-Length: {len(_HTTP1_ADVICE)}\r\n\r\n".encode()
+    + _HTTP1_ADVICE
+)
 """The reason given if the first frame is too long, which is how any other protocol looks."""
 
 _SETTINGS: Final = (
@@ -73,6 +83,7 @@ class Connection(asyncio.Protocol):
         """Whether the peer has identified itself as a kvstore client or node."""
         self.waits_for_peer = False
         """Whether this end sends its settings only after it has received the peer's."""
+        self._has_sent_settings = False
         self.outflow: Final = FlowControlledWriter(self.loop)
         self._streams_max = streams_max
         self._is_direct = is_direct
@@ -108,14 +119,18 @@ class Connection(asyncio.Protocol):
     # --- asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Stores the transport and sends the settings, unless `waits_for_peer` is set."""
+        """Stores the transport. A client sends its settings now, but a server first waits for the
+        preface, so that it can still respond in HTTP/1."""
         self.transport = cast("asyncio.Transport", transport)
         self.outflow.attach(self.transport)
-        if not self.waits_for_peer:
+        if self.expected_frame_type != PREFACE:
             self._send_settings()
 
     def _send_settings(self) -> None:
-        self.waits_for_peer = False
+        """Sends the settings, unless that has happened. They must precede all other frames."""
+        if self._has_sent_settings:
+            return
+        self._has_sent_settings = True
         values = list(_SETTINGS)
         if self._is_direct:
             values.append((Setting.DIRECT, 1))
@@ -157,10 +172,10 @@ class Connection(asyncio.Protocol):
                     if end < _PREFACE_BYTES:
                         break
                     start, self.expected_frame_type = _PREFACE_BYTES, FrameType.SETTINGS
+                    if not self.waits_for_peer:
+                        self._send_settings()
                     continue
-                is_first = self.expected_frame_type in (PREFACE, FrameType.SETTINGS)
-                why = _OTHER_PROTOCOL if is_first else f"a frame has {length} bytes"
-                self.fail(ErrorCode.FRAME_SIZE_ERROR, why)
+                self._refuse_long_frame(data, length)
                 return
             stop = start + _HEADER_BYTES + length
             if stop > end:
@@ -173,6 +188,16 @@ class Connection(asyncio.Protocol):
             if not self._dispatch_frame(kind, flags, number & frames.STREAM_MASK, payload):
                 return
         self._partial_frame = data[start:]
+
+    def _refuse_long_frame(self, data: bytes, length: int) -> None:
+        """Closes the connection. The text of another protocol also reads as a very long frame."""
+        if self.expected_frame_type == PREFACE and data.startswith(_HTTP1_METHODS):
+            self.outflow.write(_HTTP1_RESPONSE)
+            self.disconnect(_OTHER_PROTOCOL)
+            return
+        is_first = self.expected_frame_type in (PREFACE, FrameType.SETTINGS)
+        why = _OTHER_PROTOCOL if is_first else f"a frame has {length} bytes"
+        self.fail(ErrorCode.FRAME_SIZE_ERROR, why)
 
     def _dispatch_frame(self, kind: int, flags: int, number: int, payload: bytes) -> bool:
         """Passes one frame of stream `number` to the handler for its type, and returns whether the
@@ -309,8 +334,7 @@ class Connection(asyncio.Protocol):
                 self.peer_streams_max = value
             elif name == Setting.DIRECT:
                 self.is_peer_direct = True
-        if self.waits_for_peer:
-            self._send_settings()
+        self._send_settings()
         self.outflow.write(_SETTINGS_ACK)
         self.on_settings()
         self.outflow.flush_blocked()
@@ -419,6 +443,7 @@ class Connection(asyncio.Protocol):
     def fail(self, code: ErrorCode, reason: str) -> None:
         """Closes the connection with a GOAWAY, because the peer violated the protocol."""
         if not self.is_closed:
+            self._send_settings()
             self.outflow.write(frames.goaway(self.last_stream(), code, reason))
             self.disconnect(reason)
 

@@ -195,6 +195,7 @@ class ServerConnection(ServerConnectionBase):
         """Sends a GOAWAY, and refuses new calls from now on."""
         if not self.is_closed and not self._is_going_away:
             self._is_going_away = True
+            self._send_settings()
             self.outflow.write(frames.goaway(self._last_stream_id, ErrorCode.NO_ERROR, reason))
 
     def close_if_idle(self) -> None:
@@ -214,6 +215,7 @@ class ServerConnection(ServerConnectionBase):
             # A proxy fails the calls that cross the final GOAWAY, so warn it a round trip earlier
             # (RFC 9113, 6.8). kvstore's own clients retry such calls.
             warning = frames.goaway(frames.STREAM_MAX, ErrorCode.NO_ERROR, _STOPPING)
+            self._send_settings()
             self.outflow.write(warning + frames.frame(frames.FrameType.PING, 0, 0, _STOP_PING))
             await asyncio.wait((self._warned,), timeout=min(grace_s, _WARNING_S_MAX))
         self.go_away()

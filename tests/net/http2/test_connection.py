@@ -48,9 +48,26 @@ async def test_the_client_preface_advertises_its_settings_and_the_direct_extensi
 async def test_a_server_advertises_max_concurrent_streams() -> None:
     server, pipe = serving.ServerConnection({}, {}), FakeTransport()
     server.connection_made(pipe)
+    server.data_received(frames.PREFACE)
     assert (
         dict(frames.read_settings(pipe.take_frames()[0][3]))[Setting.MAX_CONCURRENT_STREAMS] == 4096
     )
+
+
+async def test_an_http1_request_gets_an_http1_response_that_names_the_gateway() -> None:
+    server, pipe = serving.ServerConnection({}, {}), FakeTransport()
+    server.connection_made(pipe)
+    server.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+    assert pipe.written.startswith(b"HTTP/1.1 505 ")
+    assert b"`kvstore http`" in pipe.written
+    assert server.is_closed
+
+
+async def test_settings_precede_the_goaway_to_a_silent_client() -> None:
+    server, pipe = serving.ServerConnection({}, {}), FakeTransport()
+    server.connection_made(pipe)
+    server.close_if_idle()
+    assert pipe.kinds() == [FrameType.SETTINGS, FrameType.WINDOW_UPDATE, FrameType.GOAWAY]
 
 
 async def test_settings_and_pings_are_acknowledged() -> None:
