@@ -26,7 +26,7 @@ RUN case "$KVSTORE_FORM" in \
     *) echo "KVSTORE_FORM is $KVSTORE_FORM; it must be interpreted or compiled" >&2; exit 2 ;; \
     esac \
     && python -m venv --without-pip /opt/kvstore \
-    && pip --python /opt/kvstore/bin/python install --no-cache-dir "$package[redis,s3,telemetry]"
+    && pip --python /opt/kvstore/bin/python install --no-cache-dir "$package[http,redis,s3,telemetry]"
 
 # This image includes tzdata, which TZ needs.
 FROM python:3.11-slim

@@ -1,7 +1,7 @@
 # Encrypts all connections of docker-compose.yml. docs/operate/containers.md has the commands.
 #
 # The service `certs` makes a CA and certificates before the nodes start, anew with each `up`. The
-# CA's key stays in a volume that no node has, and each node gets its own key alone. The Redis gateway
+# CA's key stays in a volume that no node has, and each node gets its own key alone. A gateway
 # encrypts its connections to the nodes, but not its own port.
 
 x-node: &node
@@ -48,6 +48,7 @@ services:
     <<: *node
     environment: {KVSTORE_TLS_CA: /etc/kvstore/ca.pem}
     volumes: ["certs-redis:/etc/kvstore:ro"]
+  http: *client
   backup: *client
 
 volumes:

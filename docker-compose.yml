@@ -65,6 +65,14 @@ services:
     ports: ["127.0.0.1:${KVSTORE_REDIS_PORT:-6379}:6379"]
     networks: [cluster]
     healthcheck: {disable: true} # the image's check is for nodes
+  http:
+    <<: *node
+    profiles: [http]
+    command: [http, --listen, "0.0.0.0:7080", --allow-anonymous, "--allow-host=http,${KVSTORE_HTTP_HOSTS:-localhost}"]
+    environment: {KVSTORE_ENDPOINTS: *endpoints}
+    ports: ["127.0.0.1:${KVSTORE_HTTP_PORT:-7080}:7080"]
+    networks: [cluster]
+    healthcheck: {disable: true}
   backup:
     <<: *node
     profiles: [backup]

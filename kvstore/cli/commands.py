@@ -19,6 +19,7 @@ from kvstore.errors import ConfigurationError
 COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "serve": ("process.serve", "Run a node of a cluster."),
     "redis": ("process.redis", "Serve the Redis protocol, for programs written for Redis."),
+    "http": ("process.http", "Serve keys over HTTP, for curl and any language."),
     "put": ("keys.writes", "Set a key to a value."),
     "get": ("keys.reads", "Print the value of a key, or of several."),
     "exists": ("keys.reads", "Test whether keys exist; the exit code says so, too."),
@@ -162,7 +163,7 @@ HELP_SECTIONS: Final = {
     "copy data": "import export backup restore",
     "undo a mistake": "history undo",
     "keep a standby": "mirror promote switchover",
-    "run servers": "local serve redis",
+    "run servers": "local serve redis http",
     "observe a cluster": "status health top dashboard hot nodes locate explain",
     "maintain a cluster": "configure node rebalance leaders scrub inspect recover",
     "security": "user role certs",

@@ -24,12 +24,12 @@ from kvstore.local.certs import (
     tls_of,
 )
 from kvstore.local.continuous_backup import stop_backup
+from kvstore.local.gateways import GATEWAY_FOLDERS, GATEWAYS, HTTP, REDIS, redis_prefix
 from kvstore.local.health import HealthProbe
 from kvstore.local.launch import check_port, check_settings, launch, log_file, read_log
 from kvstore.local.new_node import new_node, was_admitted
 from kvstore.local.plan import LaunchPlan, stringify_settings
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, state_of, wait_until
-from kvstore.local.redis_gateway import GATEWAY_FOLDER, start_gateway, stop_gateway
 from kvstore.local.removal import remove_node
 from kvstore.local.state import (
     BACKUP_FOLDER,
@@ -310,14 +310,24 @@ class LocalCluster:
         `port` defaults to a free port, and `timeout_s` is the gateway's `--timeout`. `prefix` is
         its `--prefix`, and defaults to that of the last start. Raises the same errors as `up`.
         """
+        flags, folder = self._gateway_flags(timeout_s), self.data_dir
+        with locked(folder):
+            prefix = redis_prefix(folder, prefix)
+            return REDIS.start(folder, flags, port, self._ready_timeout_s, prefix=prefix)
+
+    def start_http(self, port: int | None = None, *, timeout_s: float | None = None) -> str:
+        """Starts an HTTP gateway unless one is running, and returns its URL, like `start_redis`."""
+        flags = self._gateway_flags(timeout_s)
+        with locked(self.data_dir):
+            return HTTP.start(self.data_dir, flags, port, self._ready_timeout_s)
+
+    def _gateway_flags(self, timeout_s: float | None) -> list[str]:
         given = {
             "endpoints": self.endpoints,
             "tls-ca": self.tls and self.tls.ca,
             "timeout": timeout_s,
         }
-        flags = [f"--{name}={value}" for name, value in given.items() if value is not None]
-        with locked(self.data_dir):
-            return start_gateway(self.data_dir, flags, port, prefix, self._ready_timeout_s)
+        return [f"--{name}={value}" for name, value in given.items() if value is not None]
 
     def stop(self, node_id: str) -> None:
         """Stops a node gracefully (SIGTERM), and waits until it has exited."""
@@ -409,7 +419,8 @@ class LocalCluster:
             return
         with locked(folder):
             state = read_state(folder)
-            stop_gateway(folder, signal.SIGTERM)
+            for gateway in GATEWAYS.values():
+                gateway.stop(folder, signal.SIGTERM)
             stop_backup(folder, signal.SIGTERM)
             _terminate_all([n for n in state.nodes.values() if n.state is not ProcessState.DOWN])
             for node in state.nodes.values():
@@ -427,7 +438,8 @@ class LocalCluster:
     def kill_all(self) -> None:
         """Sends SIGKILL to all nodes without waiting, for a program that must exit immediately."""
         if self._folder is not None and has_cluster(self._folder):
-            stop_gateway(self._folder, signal.SIGKILL)
+            for gateway in GATEWAYS.values():
+                gateway.stop(self._folder, signal.SIGKILL)
             stop_backup(self._folder, signal.SIGKILL)
             for node in read_state(self._folder).nodes.values():
                 if node.process is not None:
@@ -551,7 +563,7 @@ def _terminate_all(nodes: Sequence[LocalNode]) -> None:
 def _delete_cluster_files(folder: Path, state: LocalClusterState) -> None:
     if is_secure(state):
         shutil.rmtree(folder / CERTS, ignore_errors=True)
-    for name in (*state.nodes, GATEWAY_FOLDER, BACKUP_FOLDER):
+    for name in (*state.nodes, *GATEWAY_FOLDERS, BACKUP_FOLDER):
         with suppress(FileNotFoundError):
             shutil.rmtree(folder / name)
     (folder / STATE_FILE).unlink()

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.durable import make_directory, write_durably
+from kvstore.local.gateways import stop_process
 from kvstore.local.processes import ProcessIdentity, ProcessState, spawn, state_of
-from kvstore.local.redis_gateway import stop_process
 from kvstore.local.state import BACKUP_FOLDER, archive_of
 
 LOG_FILE: Final = f"{BACKUP_FOLDER}/backup.log"

@@ -9,6 +9,7 @@ from typing import Final
 
 from kvstore.errors import ConfigurationError
 from kvstore.local.certs import FOLDER as CERTS
+from kvstore.local.gateways import GATEWAY_FOLDERS
 from kvstore.local.plan import (
     FREE_PORT_MIN,
     HOST,
@@ -18,7 +19,6 @@ from kvstore.local.plan import (
     is_port_free,
     stringify_settings,
 )
-from kvstore.local.redis_gateway import GATEWAY_FOLDER
 from kvstore.local.state import DATA_FOLDER, LocalClusterState, LocalNode
 
 _NUMBERED: Final = re.compile(r"n([1-9][0-9]*)")
@@ -44,7 +44,7 @@ def new_node(
         (port,) = free_ports(HOST, 1)
     name, own = node_id or _next_name(state.nodes), stringify_settings(settings)
     # A node's directory is deleted with the node, so it must hold nothing else.
-    if name in (CERTS, GATEWAY_FOLDER) or (folder / name).exists():
+    if name in (CERTS, *GATEWAY_FOLDERS) or (folder / name).exists():
         raise ConfigurationError(f"{folder / name} is in use: choose another name for the node")
     return LocalNode(name, f"{HOST}:{port}", settings=own, has_joined=True)
 

@@ -6,6 +6,7 @@ DIR/cluster.lock     held while the file or the set of processes changes
 DIR/n1/node.log      the node's output
 DIR/n1/data/         the node's own data directory
 DIR/redis.gateway/   the process and the output of a Redis gateway, if one was started
+DIR/http.gateway/    the same for an HTTP gateway
 DIR/continuous.backup/   the same for a continuous backup, and its files in archive/
 ```
 """

@@ -232,6 +232,7 @@ def test_every_command_has_help_and_examples(command: Command, name: str) -> Non
 COMMAND_PAGES = (
     "reference/cli.md",
     "use/redis.md",
+    "use/http.md",
     "operate/running-nodes.md",
     "reference/proving.md",
 )

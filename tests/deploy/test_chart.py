@@ -31,6 +31,7 @@ EVERYTHING = {
         "users": {"shop": ["app"]},
     },
     "redis": {"enabled": True, "tlsSecretName": "redis-certs", "extraArgs": ["--prefix=app/"]},
+    "http": {"enabled": True, "tlsSecretName": "http-certs", "hosts": ["kv.example.com"]},
     "serviceMonitor": {"enabled": True},
     "serviceAccountName": "shop",
     "networkPolicy": {"enabled": True, "monitoring": [{"namespaceSelector": {}}]},
@@ -170,7 +171,7 @@ def test_all_pods_are_restricted_and_only_nodes_and_admins_get_the_key(
     everything: Manifests,
 ) -> None:
     templates = pod_templates(everything)
-    assert len(templates) == 9
+    assert len(templates) == 10
     for template in templates.values():
         (container,) = template["spec"]["containers"]
         assert template["spec"]["securityContext"]["runAsNonRoot"]
@@ -181,7 +182,9 @@ def test_all_pods_are_restricted_and_only_nodes_and_admins_get_the_key(
     assert with_key == {"StatefulSet/kvstore", *admins}
 
 
-@pytest.mark.parametrize("workload", ["StatefulSet/kvstore", "Deployment/kvstore-redis"])
+@pytest.mark.parametrize(
+    "workload", ["StatefulSet/kvstore", "Deployment/kvstore-redis", "Deployment/kvstore-http"]
+)
 def test_nodes_and_gateways_are_spread_and_evicted_one_at_a_time(
     everything: Manifests, workload: str
 ) -> None:
@@ -203,13 +206,20 @@ def test_services_select_only_their_own_pods(everything: Manifests) -> None:
 
     assert selected_by("kvstore") == selected_by("kvstore-nodes") == {"StatefulSet/kvstore"}
     assert selected_by("kvstore-redis") == {"Deployment/kvstore-redis"}
+    assert selected_by("kvstore-http") == {"Deployment/kvstore-http"}
     assert selected_by("kvstore-mirror") == {"Deployment/kvstore-mirror"}
     assert selected_by("kvstore-archive") == {"Deployment/kvstore-archive"}
 
 
 @pytest.mark.parametrize(
     ("monitor", "service"),
-    [("node", "nodes"), ("redis", "redis"), ("mirror", "mirror"), ("archive", "archive")],
+    [
+        ("node", "nodes"),
+        ("redis", "redis"),
+        ("http", "http"),
+        ("mirror", "mirror"),
+        ("archive", "archive"),
+    ],
 )
 def test_prometheus_scrapes_each_pod_once(
     everything: Manifests, monitor: str, service: str
@@ -333,7 +343,7 @@ def test_sigterm_reaches_the_mirror(everything: Manifests, tmp_path: Path) -> No
 
 
 def test_values_of_0_3_0_work_without_the_newer_defaults(default: Manifests) -> None:
-    newer = "mirror continuousBackup restore networkPolicy serviceAccountName nameOverride"
+    newer = "http mirror continuousBackup restore networkPolicy serviceAccountName nameOverride"
     reused = dict.fromkeys(newer.split())  # as after `helm upgrade --reuse-values`
     reused["jobs"] = reused["redis"] = {"podLabels": None, "podAnnotations": None}
     assert pod_templates(render(reused)) == pod_templates(default)
@@ -391,6 +401,19 @@ def test_values_that_cannot_work_are_refused(values: dict[str, object], advice: 
     assert advice in refused.stderr
 
 
+def test_http_gateways_accept_the_names_of_their_service(everything: Manifests) -> None:
+    command, *words = container_of(everything, "kvstore-http")["args"]
+    short, in_namespace, *longer = parser_of(command).read(words).allow_host
+    assert short == in_namespace.partition(".")[0] == "kvstore-http"
+    assert longer == [f"{in_namespace}.svc", f"{in_namespace}.svc.cluster.local", "kv.example.com"]
+
+
+def test_http_gateways_can_be_added_to_the_values_of_an_older_release() -> None:
+    manifests = render({"http": {"enabled": True, "port": None, "replicaCount": None}})
+    assert manifests["Service/kvstore-http"]["spec"]["ports"][0]["port"] == 7080
+    assert manifests["Deployment/kvstore-http"]["spec"]["replicas"] == 2
+
+
 def test_gateways_take_a_prefix_with_a_hash_tag() -> None:
     manifests = render({"redis": {"enabled": True, "prefix": "{jobs}/"}})
     assert "--prefix={jobs}/" in container_of(manifests, "kvstore-redis")["args"]
@@ -411,7 +434,7 @@ def test_a_size_in_the_notation_of_kubernetes_reaches_the_node() -> None:
 
 def test_every_port_is_open_to_ipv4_and_ipv6(everything: Manifests) -> None:
     hosts = re.findall(r"listen=(\S+):\d+", json.dumps(pod_templates(everything)))
-    assert hosts == ["[::]"] * 6
+    assert hosts == ["[::]"] * 8
 
 
 def render_parent(folder: Path, values: Mapping[str, object]) -> Manifests:
@@ -452,7 +475,7 @@ def test_two_aliases_in_a_parent_chart_share_no_name_and_no_pod(tmp_path: Path) 
 
 
 def test_each_kind_of_pod_gets_its_own_labels_and_annotations() -> None:
-    kinds = ("redis", "jobs", "mirror", "continuousBackup")
+    kinds = ("redis", "http", "jobs", "mirror", "continuousBackup")
     values = {**EVERYTHING, "podLabels": {"of": "nodes"}, "podAnnotations": {"of": "nodes"}}
     for kind in kinds:
         marks = {"podLabels": {"of": kind}, "podAnnotations": {"of": kind}}
@@ -462,6 +485,7 @@ def test_each_kind_of_pod_gets_its_own_labels_and_annotations() -> None:
     assert {name: each["labels"]["of"] for name, each in metadata.items() if "Job" not in name} == {
         "StatefulSet/kvstore": "nodes",
         "Deployment/kvstore-redis": "redis",
+        "Deployment/kvstore-http": "http",
         "Deployment/kvstore-mirror": "mirror",
         "Deployment/kvstore-archive": "continuousBackup",
     }
@@ -476,7 +500,10 @@ def test_the_network_policy_admits_own_pods_everywhere_and_others_at_their_ports
     assert own == {"from": [{"podSelector": spec["podSelector"]}]}
     for pod in pod_templates(everything).values():
         assert spec["podSelector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
-    assert clients == {"from": [{"podSelector": {}}], "ports": [{"port": 7001}, {"port": 6379}]}
+    assert clients == {
+        "from": [{"podSelector": {}}],
+        "ports": [{"port": 7001}, {"port": 6379}, {"port": 7080}],
+    }
     assert monitoring == {"from": [{"namespaceSelector": {}}], "ports": [{"port": 7010}]}
 
 

@@ -79,7 +79,7 @@ def late(request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("name", ["", "-mirror", "-backup", "-redis"])
+@pytest.mark.parametrize("name", ["", "-mirror", "-backup", "-redis", "-http"])
 def test_a_service_that_cannot_listen_yet_is_restarted(
     name: str, late: str, tmp_path: Path
 ) -> None:
@@ -88,6 +88,7 @@ def test_a_service_that_cannot_listen_yet_is_restarted(
         "": f"serve --node-id=n1 --listen={late} --initial-nodes=n1={late} --data-dir=data",
         "-mirror": f"mirror --endpoints={source} --to={target} --metrics-listen={late}",
         "-redis": f"redis --endpoints={source} --listen={late}",
+        "-http": f"http --endpoints={source} --listen={late}",
         "-backup": f"backup --endpoints={source} --continuous backups --metrics-listen={late}",
     }
     command = [sys.executable, "-m", "kvstore", *arguments[name].split()]
@@ -116,7 +117,9 @@ def test_a_mirror_is_restarted_unless_it_was_refused_or_superseded() -> None:
     assert final == {ExitCode.USAGE, ExitCode.REFUSED, ExitCode.CONDITION}
 
 
-@pytest.mark.parametrize(("name", "port"), [("redis", 7013), ("mirror", 7011), ("backup", 7012)])
+@pytest.mark.parametrize(
+    ("name", "port"), [("redis", 7013), ("http", 7014), ("mirror", 7011), ("backup", 7012)]
+)
 def test_the_command_of_a_service_accepts_the_example_options(name: str, port: int) -> None:
     unit = assignments(f"kvstore-{name}.service")
     line = Template(unit["ExecStart"]).substitute(assignments(Path(unit["EnvironmentFile"]).name))
@@ -129,7 +132,7 @@ def test_all_services_can_share_a_machine() -> None:
     examples = [FOLDER / "kvstore.toml", *FOLDER.glob("*.env")]
     text = "".join(path.read_text() for path in examples)
     ports = re.findall(r'listen[ ="]+[\d.]+:(\d+)', text)
-    assert len(ports) == len(set(ports)) == 6
+    assert len(ports) == len(set(ports)) == 8
 
 
 def test_the_example_settings_are_valid() -> None:

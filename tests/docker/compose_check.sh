@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the Compose cluster with the commands of the manual: starts it, adds nodes, the gateway and
+# Runs the Compose cluster with the commands of the manual: starts it, adds nodes, the gateways and
 # the backup, moves it to another network, upgrades it under load, removes a node, turns on TLS, and
 # deletes everything. Also kills and pauses containers, and runs `kvstore chaos` beside them.
 #
@@ -42,7 +42,7 @@ clean_up() {
     if [ -n "$is_cut" ]; then iptables -D "${cut[@]}"; fi
     if [ -n "$composed" ]; then
         if [ "$code" -ne 0 ]; then compose logs --tail 30 || true; fi
-        compose --profile redis --profile backup down --volumes --timeout 5 || true
+        compose --profile redis --profile http --profile backup down --volumes --timeout 5 || true
         docker network rm "$COMPOSE_PROJECT_NAME-before" >/dev/null 2>&1 || true
     fi
     if [ -n "$engine" ]; then
@@ -160,6 +160,7 @@ redis_accepts() (
     exec 3<>"/dev/tcp/$(compose port redis 6379 | tr : /)" && printf '%s\r\n' "$1" >&3 &&
         read -r -t 20 reply <&3 && [[ $reply == +OK* ]]
 ) 2>/dev/null
+http() { curl --silent --fail --noproxy '*' --max-time 20 "$(compose port http 7080)$1" "${@:2}"; }
 write_until_enough() {
     local number=0
     until [ -e "$scratch/enough" ]; do
@@ -196,7 +197,7 @@ docker run --rm --network none --user 1000620000 --entrypoint touch kvstore:chec
 mkdir "$scratch/project"
 cp docker-compose*.yml "$scratch/project"
 cd "$scratch/project"
-printf '%s\n' "KVSTORE_NET=$net" KVSTORE_REDIS_PORT=0 >.env
+printf '%s\n' "KVSTORE_NET=$net" KVSTORE_REDIS_PORT=0 KVSTORE_HTTP_PORT=0 >.env
 release old
 compose -f docker-compose.yml -f docker-compose.secure.yml build --quiet
 composed=yes
@@ -252,10 +253,13 @@ for key in a b c d e f g h; do
     outside env -u KVSTORE_ENDPOINTS "$kvstore" put "$key" "again $key"
 done
 
-# So far, .env lists neither the gateway nor the backup.
-all="backup more more n1 n2 n3 redis"
+# So far, .env lists neither the gateways nor the backup.
+all="backup http more more n1 n2 n3 redis"
 follow containers.md Redis
 expect 60s "$(compose exec redis printenv KVSTORE_TIMEOUT)"
+follow containers.md HTTP
+await http /v1/kv/river -X PUT -d Jade -H 'Host: kv.example.com'
+expect Jade "$(kvstore get river)"
 await in_backup history greeting
 follow containers.md Backup
 expect -0500 "$(compose exec backup date --date 2026-01-01 +%z)"
@@ -271,7 +275,7 @@ expect "$(cat "$scratch/written")" "$(kvstore count --prefix meanwhile/)"
 
 follow containers.md "Optional services"
 follow containers.md "Remove a node"
-all="backup more n1 n2 n3 redis"
+all="backup http more n1 n2 n3 redis"
 expect "$all" "$(running)"
 expect "more-1 n1 n2 n3" "$(kvstore nodes | cut -d ' ' -f 1 | sort | xargs)"
 
@@ -302,6 +306,7 @@ follow containers.md TLS
 refused=$(env -u KVSTORE_TLS_CA "$kvstore" get city --timeout 2 2>&1) && expect refused "$refused"
 await redis_accepts 'SET city Varel'
 expect Varel "$(kvstore get redis/0/city)"
+await http /v1/kv/river
 
 say "bringing a deleted prefix back"
 await in_backup history redis/0/city
@@ -311,6 +316,9 @@ in_backup undo --prefix meanwhile/ --since "$since" --yes
 expect "$(cat "$scratch/written")" "$(in_backup count --prefix meanwhile/)"
 
 follow containers.md "Back up a new cluster"
+follow containers.md HTTP
+await http /v1/kv/river -X PUT -d Jade -H 'Host: kv.example.com'
+expect Jade "$(kvstore get river)"
 await in_backup history greeting
 expect "archive archive-2" "$(compose exec backup ls /var/lib/kvstore/data | xargs)"
 

@@ -17,6 +17,7 @@ from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
 from kvstore.codec import change, limits, read_only, steps, tokens, transaction, weight
 from kvstore.datatools.archive.tail import BASE_AGE_MS_MAX
 from kvstore.datatools.from_redis.target import STAGING_TTL_MS
+from kvstore.http import limits as http
 from kvstore.net.http2 import headers, serving
 from kvstore.node.datadir.rebuilds import REBUILDS_RESET_S
 from kvstore.node.settings.memory import memory_plan
@@ -132,6 +133,26 @@ LIMITS = {
     "backups": BACKUPS_PER_NODE_MAX,
 }
 """The limits in the code, keyed by the beginning of their table row."""
+HTTP_LIMITS = {
+    "connections": http.CONNECTIONS_MAX_DEFAULT,
+    "URL and headers": http.HEAD_BYTES_MAX,
+    "headers": http.HEADERS_MAX,
+    "body of a transaction": http.TRANSACTION_BYTES_MAX,
+    "conditions": http.TRANSACTION_ITEMS_MAX,
+    "`limit`": http.PAGE_KEYS_MAX,
+    "page": http.PAGE_BYTES_MAX,
+    "different tokens": http.TOKENS_MAX,
+    "new or wrong tokens": http.LOGINS_MAX,
+    "reads": http.READS_MAX,
+    "listings": http.SCANS_MAX,
+    "watches": http.LARGE_LOADS_MAX,
+    "bodies": http.BODIES_BYTES_MAX,
+    "requests": http.WAITING_UPLOADS_MAX,
+    "time to send": http.SENDER_TIMEOUT_S,
+    "time to read": http.READER_TIMEOUT_S,
+    "time between": http.IDLE_TIMEOUT_S,
+    "these times": http.CONTENDED_TIMEOUT_S,
+}
 SECONDS = {"minutes": 60, "hour": 3600, "hours": 3600, "days": 86_400}
 EXPIRIES_S = {
     "a large stored result": 2 * old_results.IDLE_S,
@@ -157,10 +178,11 @@ EXPIRIES_S = {
 
 
 @pytest.mark.parametrize(
-    ("part", "constants", "units"), [(0, LIMITS, UNITS), (1, EXPIRIES_S, SECONDS)]
+    ("part", "constants", "units"),
+    [(0, LIMITS, UNITS), (1, HTTP_LIMITS, UNITS), (2, EXPIRIES_S, SECONDS)],
 )
 def test_each_row_has_the_number_of_its_constant(part: int, constants: dict, units: dict) -> None:
-    text = PAGE.read_text().split("## What expires")[part]
+    text = PAGE.read_text().split("\n## ")[part]
     rows = re.findall(r"^\| (.+?) \| (\d[\d,]*) ?(\w*)", text, re.MULTILINE)
     documented = {
         max(filter(what.startswith, constants), key=len, default=what): (

@@ -16,7 +16,7 @@ import pytest
 from kvstore.cli.backups.restore_jobs import _saving_replaced
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.durable import sync_directory
-from kvstore.local import redis_gateway
+from kvstore.local import gateways
 from kvstore.local.processes import ProcessIdentity
 from kvstore.proof.chaos.power import ImageDisk, cut_power
 from kvstore.security.certificates import create_certificates
@@ -102,7 +102,7 @@ def test_the_values_that_a_repair_replaces_survive(
 
 
 def test_a_local_gateway_keeps_its_prefix(disk: ImageDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(redis_gateway, "spawn", lambda *_: ProcessIdentity(0, "never"))
-    redis_gateway._launch(disk.folder / "gateway", [], 1, "shop/")
+    monkeypatch.setattr(gateways, "spawn", lambda *_: ProcessIdentity(0, "never"))
+    gateways._launch(disk.folder / "gateway", [], 1, {"prefix": "shop/"})
     cut_power([disk])
-    assert redis_gateway._last_prefix(disk.folder / "gateway") == "shop/"
+    assert gateways._last_prefix(disk.folder / "gateway") == "shop/"

@@ -15,8 +15,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from kvstore import Client, LocalCluster
+from kvstore.local.gateways import REDIS
 from kvstore.local.plan import HOST, free_ports
-from kvstore.local.redis_gateway import stop_gateway
 from tests.conftest import Command, error_line
 from tests.redis.processes import connected, gateway, readiness, started
 from tests.support.certs import Certs
@@ -160,7 +160,7 @@ def test_a_local_cluster_starts_and_stops_its_gateway(command: Command, tmp_path
         other_prefix = command("local", "up", "--redis-prefix=other/", folder)
         assert "already runs with the prefix {jobs}/" in other_prefix.err
         assert gateway_row() == ["redis", "running", True, f"{HOST}:{port}"]
-        stop_gateway(tmp_path / "local", signal.SIGKILL)
+        REDIS.stop(tmp_path / "local", signal.SIGKILL)
         assert gateway_row() == ["redis", "down", False, f"{HOST}:{port}"]
         assert "--redis starts it" in command("local", "up", folder).err
         again = json.loads(command("local", "up", "--redis-port=0", folder, "--output=json").out)

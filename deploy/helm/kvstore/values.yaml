@@ -119,6 +119,22 @@ redis:
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 
+http:
+  # Runs `kvstore http` behind a Service of its own.
+  enabled: false
+  replicaCount: 2
+  port: 7080
+  # A Secret with tls.crt and tls.key for the HTTP port. Without it, that port is not encrypted.
+  tlsSecretName: ""
+  # DNS names by which clients reach the gateways, besides those of the Service: an Ingress, say.
+  hosts: []
+  # Such as --connections-max=2000.
+  extraArgs: []
+  podLabels: {}
+  podAnnotations: {}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
 serviceMonitor:
   # Requires the Prometheus Operator.
   enabled: false

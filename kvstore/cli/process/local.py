@@ -19,11 +19,12 @@ from kvstore.cli.commands import COMMANDS
 from kvstore.cli.fast.short_settings import DEFAULT_ENDPOINTS
 from kvstore.cli.options import Options, Output, write_rows
 from kvstore.cli.parser import Parser, integer
+from kvstore.cli.process.http import require_http_extra
 from kvstore.cli.progress import status_line
 from kvstore.console.printing import print_message, write, write_json, write_line, write_table
 from kvstore.errors import Unavailable
+from kvstore.local.gateways import GATEWAYS, HTTP, REDIS, Gateway
 from kvstore.local.processes import ProcessState
-from kvstore.local.redis_gateway import gateway_status
 from kvstore.local.state import default_folder, has_cluster
 from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
@@ -32,7 +33,6 @@ if TYPE_CHECKING:
     from kvstore.cli.process.local_services import Service
 
 _FOLLOW_POLL_S: Final = 0.2
-_REDIS_PORT: Final = 6379
 
 
 def add_up(parser: Parser) -> None:
@@ -45,7 +45,7 @@ def add_up(parser: Parser) -> None:
       kvstore local up
       kvstore local up --nodes 5 --data-dir /tmp/five --base-port 7101
       kvstore local up --secure
-      kvstore local up --redis --backup
+      kvstore local up --redis --http --backup
       kvstore local up --redis-prefix '{jobs}/' --value-bytes-max 4MiB
       export KVSTORE_ENDPOINTS=$(kvstore local up --base-port 0)
     """
@@ -67,12 +67,17 @@ def add_up(parser: Parser) -> None:
     parser.option("--redis-port PORT", text, integer(0, 65535))
     text = "Where the Redis gateway keeps its keys; implies --redis. [default: redis/]"
     parser.option("--redis-prefix PREFIX", text)
+    parser.switch("--http", "Also start an HTTP gateway, for curl. kvstore local down stops it.")
+    text = "Port of the HTTP gateway; implies --http. 0: any free port. [default: 7080]"
+    parser.option("--http-port PORT", text, integer(0, 65535))
     parser.switch("--backup", "Also start a continuous backup, for kvstore history and undo.")
     add_data_dir(parser)
     parser.set_defaults(run=_up)
 
 
 def _up(options: Options, args: Namespace) -> None:
+    if args.http or args.http_port is not None:
+        require_http_extra()
     folder, port, size = _folder(args), args.base_port, args.value_bytes_max
     if port is None and not has_cluster(folder):
         port = 7001
@@ -107,7 +112,8 @@ def _up(options: Options, args: Namespace) -> None:
         files = {"CA": cluster.tls.ca, "CERT": cluster.tls.cert, "KEY": cluster.tls.key}
         words = " ".join(f"KVSTORE_TLS_{name}={quote(str(file))}" for name, file in files.items())
         print_message(f"for other commands: export {words}")
-    services = _start_redis(cluster, args) | _start_backup(cluster, args)
+    services = _start_redis(cluster, args) | _start_http(cluster, args)
+    services |= _start_backup(cluster, args)
     if options.output is Output.JSON:
         write_json({"endpoints": cluster.endpoints, "nodes": cluster.addresses, **services})
     elif options.output is Output.TABLE:
@@ -119,15 +125,31 @@ def _up(options: Options, args: Namespace) -> None:
 def _start_redis(cluster: local.LocalCluster, args: Namespace) -> dict[str, str]:
     """Starts a Redis gateway if requested, and returns the gateway's field for the JSON output."""
     if not args.redis and args.redis_port is None and args.redis_prefix is None:
-        if (gateway := gateway_status(cluster.data_dir)) and gateway.pid is None:
-            print_message("the Redis gateway is down: --redis starts it")
+        _report_if_down(cluster, REDIS)
         return {}
-    port = _REDIS_PORT if args.redis_port is None else args.redis_port
+    port = REDIS.default_port if args.redis_port is None else args.redis_port
     url = cluster.start_redis(port, prefix=args.redis_prefix)
     print_message(f"for Redis clients: {url}")
     if cluster.tls is not None:
         print_message("their password is a token, such as the output of kvstore user token admin")
     return {"redis": url}
+
+
+def _start_http(cluster: local.LocalCluster, args: Namespace) -> dict[str, str]:
+    """Starts an HTTP gateway if requested, and returns the gateway's field for the JSON output."""
+    if not args.http and args.http_port is None:
+        _report_if_down(cluster, HTTP)
+        return {}
+    url = cluster.start_http(HTTP.default_port if args.http_port is None else args.http_port)
+    print_message(f"for HTTP clients: {url}")
+    if cluster.tls is not None:
+        print_message("they need a bearer token, such as the output of kvstore user token admin")
+    return {"http": url}
+
+
+def _report_if_down(cluster: local.LocalCluster, gateway: Gateway) -> None:
+    if (status := gateway.status(cluster.data_dir)) and status.pid is None:
+        print_message(f"the {gateway.protocol} gateway is down: --{gateway.name} starts it")
 
 
 def _start_backup(cluster: local.LocalCluster, args: Namespace) -> dict[str, str]:
@@ -161,7 +183,7 @@ def _ignored_setting_warnings(
 def add_status(parser: Parser) -> None:
     """Show whether each node runs, is paused or down, and whether it serves.
 
-    A Redis gateway and a continuous backup appear as the rows `redis` and `backup`. The commands
+    Gateways and a continuous backup appear as the rows `redis`, `http` and `backup`. The commands
     logs, start, restart, stop and kill take these names too.
 
     examples:
@@ -178,8 +200,9 @@ def _status(options: Options, args: Namespace) -> None:
     columns = ("node", "state", "serving", "address", "pid")
     cluster = attach(args)
     rows = [(r.node_id, r.state.value, r.serving, r.address, r.pid) for r in cluster.status()]
-    if gateway := gateway_status(cluster.data_dir):
-        rows.append(("redis", gateway.state.value, gateway.serving, gateway.address, gateway.pid))
+    for name, gateway in GATEWAYS.items():
+        if found := gateway.status(cluster.data_dir):
+            rows.append((name, found.state.value, found.serving, found.address, found.pid))
     if backup := backup_row(cluster.data_dir):
         rows.append(backup)
     if options.output is Output.JSON:
@@ -321,8 +344,8 @@ def add_data_dir(parser: Parser) -> None:
 
 
 def _service(args: Namespace) -> Service | None:
-    """Returns the backup or the Redis gateway, if NODE names one of them and no node."""
-    if args.node not in ("backup", "redis") or args.node in (cluster := attach(args)).node_ids:
+    """Returns the backup or a gateway, if NODE names one of them and no node."""
+    if args.node not in ("backup", *GATEWAYS) or args.node in (cluster := attach(args)).node_ids:
         return None
     from kvstore.cli.process.local_services import Service  # noqa: PLC0415 - not for --help
 

@@ -1,4 +1,4 @@
-"""Lets `kvstore local start`, `stop`, `kill` and `logs` act on the backup and the Redis gateway."""
+"""Lets `kvstore local start`, `stop`, `kill` and `logs` act on the backup and the gateways."""
 
 from __future__ import annotations
 
@@ -11,28 +11,31 @@ from kvstore.console.printing import print_message
 from kvstore.errors import ConfigurationError
 from kvstore.local.cluster import LocalCluster
 from kvstore.local.continuous_backup import stop_backup
-from kvstore.local.redis_gateway import GATEWAY_FOLDER, gateway_status, stop_gateway
+from kvstore.local.gateways import GATEWAYS, REDIS
 from kvstore.local.state import BACKUP_FOLDER, default_folder, locked
 
 _SIGNALS: Final = {"stop": signal.SIGTERM, "kill": signal.SIGKILL}
 
 
 class Service:
-    """The process of a local cluster that `kvstore local status` lists as `backup` or `redis`."""
+    """The process that `kvstore local status` lists as `backup`, `redis` or `http`."""
 
     def __init__(self, cluster: LocalCluster, name: str) -> None:
         self._cluster = cluster
         self._folder = cluster.data_dir
         self._name = name
-        self._is_backup = name == "backup"
+        self._gateway = GATEWAYS.get(name)
 
     def start(self) -> None:
         """Starts the service unless it is running. The gateway gets the port of its last start."""
-        if self._is_backup:
+        if self._gateway is None:
             start_local_backup(self._cluster, is_default=self._folder == default_folder())
-        elif gateway := gateway_status(self._folder):
-            url = self._cluster.start_redis(int(gateway.address.rpartition(":")[2]))
-            print_message(f"for Redis clients: {url}")
+        elif status := self._gateway.status(self._folder):
+            start = (
+                self._cluster.start_redis if self._gateway is REDIS else self._cluster.start_http
+            )
+            url = start(int(status.address.rpartition(":")[2]))
+            print_message(f"for {self._gateway.protocol} clients: {url}")
         else:
             raise self._never_started_error()
 
@@ -43,11 +46,12 @@ class Service:
                 f"{subcommand} works only on nodes: use stop or start for {self._name}"
             )
         with locked(self._folder):
-            (stop_backup if self._is_backup else stop_gateway)(self._folder, _SIGNALS[subcommand])
+            stop = self._gateway.stop if self._gateway else stop_backup
+            stop(self._folder, _SIGNALS[subcommand])
 
     def log_file(self) -> Path:
         """Returns the path of the log. Raises ConfigurationError if the service never ran."""
-        folder = self._folder / (BACKUP_FOLDER if self._is_backup else GATEWAY_FOLDER)
+        folder = self._folder / (self._gateway.folder if self._gateway else BACKUP_FOLDER)
         if (log := next(folder.glob("*.log"), None)) is None:
             raise self._never_started_error()
         return log

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
-from pathlib import Path
 from typing import Final
 
 from kvstore.cli.options import Options
-from kvstore.cli.parser import Parser, integer
+from kvstore.cli.parser import Parser
+from kvstore.cli.process.gateway_flags import add_gateway_flags, check_gateway_flags
 from kvstore.errors import ConfigurationError
 from kvstore.redis.core.layout import PREFIX_DEFAULT
 from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
@@ -28,21 +28,12 @@ def add_redis(parser: Parser) -> None:
       kvstore redis --endpoints 10.0.0.1:7001 --listen 127.0.0.1:6380
       kvstore redis --prefix '{jobs}/' --metrics-listen 127.0.0.1:9121
     """
-    parser.option("--listen HOST:PORT", "Where Redis clients connect.", default=_LISTEN_DEFAULT)
+    add_gateway_flags(parser, "Redis", _LISTEN_DEFAULT, CONNECTIONS_MAX_DEFAULT)
     text = (
         "Where the gateway keeps its keys in the cluster. With a hash tag, all are in one "
         "partition."
     )
     parser.option("--prefix PREFIX", text, default=PREFIX_DEFAULT.decode())
-    text = "Listen on another address than loopback although the cluster requires no login."
-    parser.switch("--allow-anonymous", text)
-    text = "Encrypt the connections of Redis clients, and show them this certificate."
-    parser.option("--listen-tls-cert FILE", text, Path)
-    parser.option("--listen-tls-key FILE", "The key of that certificate.", Path)
-    parser.option("--metrics-listen HOST:PORT", "Serve /metrics, /healthz and /readyz by HTTP.")
-    text = "Refuse further Redis connections."
-    parser.option("--connections-max N", text, integer(1), default=CONNECTIONS_MAX_DEFAULT)
-    parser.switch("--log-json", "Log one JSON object per line.")
     parser.set_defaults(run=_redis)
 
 
@@ -50,11 +41,7 @@ def _redis(options: Options, args: Namespace) -> None:
     args.prefix = os.fsencode(args.prefix)
     if not 0 < len(args.prefix) <= _PREFIX_BYTES_MAX:
         raise ConfigurationError(f"--prefix must have 1 to {_PREFIX_BYTES_MAX} bytes")
-    for flag, address in (("--listen", args.listen), ("--metrics-listen", args.metrics_listen)):
-        if address is not None and ":" not in address:
-            raise ConfigurationError(f"{flag} takes HOST:PORT, not {address!r}")
-    if args.listen_tls_key and not args.listen_tls_cert:
-        raise ConfigurationError("--listen-tls-key needs --listen-tls-cert")
-    from kvstore.cli.process.redis_process import run_gateway  # noqa: PLC0415 - not for --help
+    check_gateway_flags(args)
+    from kvstore.cli.process import redis_process  # noqa: PLC0415 - not for --help
 
-    run_gateway(options, args)
+    redis_process.run_redis_gateway(options, args)

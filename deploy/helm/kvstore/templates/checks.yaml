@@ -46,7 +46,7 @@
 {{- end -}}
 
 {{- $sizes := dict "persistence.size" .Values.persistence.size -}}
-{{- range $path, $resources := dict "resources" .Values.resources "redis.resources" .Values.redis.resources "jobs.resources" .Values.jobs.resources "mirror.resources" (.Values.mirror).resources "continuousBackup.resources" (.Values.continuousBackup).resources -}}
+{{- range $path, $resources := dict "resources" .Values.resources "redis.resources" .Values.redis.resources "http.resources" (.Values.http).resources "jobs.resources" .Values.jobs.resources "mirror.resources" (.Values.mirror).resources "continuousBackup.resources" (.Values.continuousBackup).resources -}}
 {{- range $kind, $amounts := $resources -}}
 {{- if kindIs "map" $amounts -}}
 {{- range $resource, $size := pick $amounts "memory" "ephemeral-storage" -}}

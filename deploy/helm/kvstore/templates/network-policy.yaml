@@ -17,7 +17,7 @@ spec:
     {{- /* A rule with an empty list of sources would admit everybody. */}}
     {{- with dig "clients" (list (dict "podSelector" dict)) $policy }}
     - from: {{- toYaml . | nindent 8 }}
-      ports: [{port: 7001}, {port: 6379}]
+      ports: [{port: 7001}, {port: 6379}, {port: 7080}]
     {{- end }}
     {{- with $policy.monitoring }}
     - from: {{- toYaml . | nindent 8 }}

@@ -2,6 +2,7 @@
 {{- $name := include "kvstore.name" . -}}
 {{- $components := dict "node" "node" -}}
 {{- if .Values.redis.enabled }}{{ $_ := set $components "redis" "redis" }}{{ end -}}
+{{- if (.Values.http).enabled }}{{ $_ := set $components "http" "http" }}{{ end -}}
 {{- if (.Values.mirror).enabled }}{{ $_ := set $components "mirror" "mirror" }}{{ end -}}
 {{- if (.Values.continuousBackup).enabled }}{{ $_ := set $components "archive" "continuous-backup" }}{{ end -}}
 {{- range $suffix, $component := $components }}

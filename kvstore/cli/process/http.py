@@ -1,0 +1,58 @@
+"""`kvstore http`: its flags. `http_process` runs the gateway."""
+
+from __future__ import annotations
+
+import re
+from argparse import Namespace
+from importlib.util import find_spec
+
+from kvstore.cli.options import Options
+from kvstore.cli.parser import Parser
+from kvstore.cli.process.gateway_flags import add_gateway_flags, check_gateway_flags
+from kvstore.errors import ConfigurationError
+from kvstore.http.limits import CONNECTIONS_MAX_DEFAULT
+from kvstore.parsing.values import split_list
+
+
+def add_http(parser: Parser) -> None:
+    """Serve keys over HTTP, for curl and any language, until Ctrl-C.
+
+    GET, PUT and DELETE work on /v1/kv/KEY, or for any key on /v1/key?key=KEY. /v1/kv?prefix=P lists
+    keys, /v1/watch?prefix=P streams their changes, and /v1/txn runs a transaction. /openapi.json
+    describes all routes. Try: curl -X PUT -d hello localhost:7080/v1/kv/greeting
+
+    The gateway keeps no data, so any number of gateways can serve one cluster. If the cluster has
+    users, requests need the header "Authorization: Bearer TOKEN". The gateway's own token and
+    certificate are not used.
+
+    examples:
+      kvstore http
+      kvstore http --endpoints 10.0.0.1:7001 --listen 127.0.0.1:8080
+      kvstore http --allow-host kv.example.com --metrics-listen 127.0.0.1:9122
+    """
+    add_gateway_flags(parser, "HTTP", "127.0.0.1:7080", CONNECTIONS_MAX_DEFAULT)
+    text = "DNS names by which clients reach the gateway. IP addresses and localhost always work."
+    parser.option("--allow-host NAME,…", text, split_list, action="extend")
+    parser.set_defaults(run=_http)
+
+
+def require_http_extra() -> None:
+    """Raises ConfigurationError unless the packages of the HTTP gateway are installed."""
+    packages = "starlette", "uvicorn", "httptools"
+    if not all(map(find_spec, packages)):
+        raise ConfigurationError(
+            f"the HTTP gateway needs kvstore's extra `http`: pip install {' '.join(packages)}"
+        )
+
+
+def _http(options: Options, args: Namespace) -> None:
+    check_gateway_flags(args)
+    for name in args.allow_host or ():
+        if not re.fullmatch(r"[\w.-]+", name):
+            raise ConfigurationError(
+                f"--allow-host takes DNS names without a scheme, port or wildcard, not {name!r}"
+            )
+    require_http_extra()
+    from kvstore.cli.process.http_process import run_http_gateway  # noqa: PLC0415 - not for --help
+
+    run_http_gateway(options, args)

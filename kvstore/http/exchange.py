@@ -1,0 +1,164 @@
+"""One request and its response: parameters, bodies, and the memory that they hold."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from typing import Final
+from urllib.parse import unquote_to_bytes
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from kvstore import InvalidArgument
+from kvstore.http.capacity import Capacity
+from kvstore.http.limits import PIECE_BYTES, SMALL_BYTES, WAITING_UPLOADS_MAX
+from kvstore.http.responses import Refusal
+
+_STRAY_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_DISCARD_S: Final = 1.0
+
+
+class Exchange:
+    """A request in progress. Call `release` when it ends."""
+
+    def __init__(self, scope: Scope, receive: Receive, send: Send, capacity: Capacity) -> None:
+        self.method: str = scope["method"]
+        self.path: bytes = scope["raw_path"]
+        self.headers: dict[str, str] = {}
+        """The values of a repeated header are joined by commas, so that none is overlooked."""
+        for raw_name, raw_value in scope["headers"]:
+            name, value = raw_name.decode("latin-1"), raw_value.decode("latin-1").strip()
+            self.headers[name] = f"{self.headers[name]}, {value}" if name in self.headers else value
+        self.capacity = capacity
+        self.status = 0
+        """The status of the response, once it has begun."""
+        self.is_writing = False
+        """Whether a `write` is running, or was cancelled."""
+        self.declared_bytes: int | None = int(self.headers.get("content-length", 0))
+        """The size of the request's body, or None if it comes in chunks."""
+        if "transfer-encoding" in self.headers:
+            self.declared_bytes = None
+        self._scope, self._receive, self._send = scope, receive, send
+        self._has_unread_body = self.declared_bytes != 0
+        self._held_bytes = 0
+
+    def parameters(self, *known: str) -> dict[str, bytes]:
+        """Returns the query's parameters. Raises InvalidArgument for unknown or repeated ones."""
+        found: dict[str, bytes] = {}
+        for pair in filter(None, self._scope["query_string"].split(b"&")):
+            raw_name, _, value = pair.replace(b"+", b" ").partition(b"=")
+            name = percent_decoded(raw_name).decode(errors="replace")
+            if name not in known:
+                takes = ", ".join(known) or "none"
+                raise InvalidArgument(f"unknown parameter {name!r}; this request takes {takes}")
+            if name in found:
+                raise InvalidArgument(f"the parameter {name} is given twice")
+            found[name] = percent_decoded(value)
+        return found
+
+    async def body(self, bytes_max: int, what: str) -> bytes:
+        """Reads the request's body, which errors call `what`. Raises ClientDisconnect."""
+        chunks: list[bytes] = []
+        size = self.declared_bytes or 0
+        await self._admit_upload(size, bytes_max, what)
+        async with aclosing(Request(self._scope, self._receive).stream()) as stream:
+            async for chunk in stream:
+                chunks.append(chunk)
+                if self.declared_bytes is None:
+                    size += len(chunk)
+                    await self._admit_upload(size, bytes_max, what)
+        self._has_unread_body = False
+        return b"".join(chunks)
+
+    async def _admit_upload(self, size: int, bytes_max: int, what: str) -> None:
+        if size > bytes_max:
+            raise Refusal(413, f"{what} may have at most {bytes_max} bytes")
+        if size > SMALL_BYTES and not self._held_bytes:
+            if self.capacity.bodies.waiting >= WAITING_UPLOADS_MAX:
+                raise self.capacity.bodies.busy_error()
+            await self.hold(self.declared_bytes or bytes_max)
+
+    async def wait_for_disconnect(self) -> None:
+        """Returns when the client has gone."""
+        while (await self._receive())["type"] != "http.disconnect":
+            pass
+
+    async def hold(self, size: int) -> None:
+        """Waits until this request may hold a body of `size` bytes, instead of its last one."""
+        self.release()
+        if size > SMALL_BYTES:
+            await self.capacity.bodies.acquire(size)
+            self._held_bytes = size
+
+    def try_hold(self, size: int) -> bool:
+        """Returns whether this request may hold a body of `size` bytes without waiting."""
+        if size <= max(SMALL_BYTES, self._held_bytes):
+            return True
+        if not self.capacity.bodies.try_acquire(size - self._held_bytes):
+            return False
+        self._held_bytes = size
+        return True
+
+    def release(self) -> None:
+        """Releases the memory that this request holds."""
+        if self._held_bytes:
+            self.capacity.bodies.release(self._held_bytes)
+            self._held_bytes = 0
+
+    async def within_memory(self, read: Callable[[], Awaitable[Response]]) -> Response:
+        """Returns the response of `read`. If memory is short, drops it, waits, and reads again."""
+        while True:
+            response = await read()
+            if self.try_hold(size := len(response.body)):
+                return response
+            del response
+            await self.hold(size + size // 4)  # the response may grow meanwhile
+
+    async def respond(self, response: Response) -> None:
+        """Sends a whole response."""
+        if self._has_unread_body:
+            await self._discard_body(response)
+        await self.begin(response.status_code, response.raw_headers)
+        if len(response.body) <= SMALL_BYTES:
+            await self.end(response.body)
+        else:
+            await self.write(response.body)
+            await self.end(b"")
+
+    async def _discard_body(self, response: Response) -> None:
+        """Lets the client finish sending: a reset connection would hide the response from it."""
+        if "expect" in self.headers:  # the body may never come
+            response.headers["connection"] = "close"
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_DISCARD_S):
+                while (await self._receive()).get("more_body"):
+                    pass
+
+    async def begin(self, status: int, headers: list[tuple[bytes, bytes]]) -> None:
+        """Sends the status and the headers of the response."""
+        self.status = status
+        await self._send({"type": "http.response.start", "status": status, "headers": headers})
+
+    async def write(self, data: bytes | memoryview) -> None:
+        """Sends a part of the response's body, no faster than the client reads."""
+        self.is_writing = True
+        for start in range(0, len(data), PIECE_BYTES):
+            piece = data[start : start + PIECE_BYTES]
+            await self._send({"type": "http.response.body", "body": piece, "more_body": True})
+        self.is_writing = False
+
+    async def end(self, data: bytes | memoryview) -> None:
+        """Sends the last part of the response's body."""
+        await self._send({"type": "http.response.body", "body": data})
+
+
+def percent_decoded(text: bytes) -> bytes:
+    """Decodes a part of a URL. Raises InvalidArgument for a malformed escape."""
+    if _STRAY_PERCENT.search(text):
+        raise InvalidArgument("the URL has a % without two hexadecimal digits: write % as %25")
+    return unquote_to_bytes(text)

@@ -1,0 +1,187 @@
+"""Keeps one kvstore client for each bearer token, so that the nodes check every permission."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from kvstore import (
+    AsyncClient,
+    KVStoreError,
+    OutcomeUnknown,
+    PermissionDenied,
+    ResourceExhausted,
+    Unauthenticated,
+    Unavailable,
+)
+from kvstore.http.capacity import Quota
+from kvstore.http.etags import ETags
+from kvstore.http.limits import LOGINS_MAX, TOKENS_MAX
+from kvstore.security.access import hash_token
+
+ClientFactory = Callable[[str | None], AsyncClient]
+"""Returns a new client that sends the token, if one is given, and has no other credentials."""
+
+_REFUSAL_KEPT_S: Final = 1.0
+_RECHECK_TIMEOUT_S: Final = 2.0
+_SEND_A_TOKEN: Final = "send `Authorization: Bearer TOKEN`, with a token of `kvstore user token`"  # noqa: S105 - advice
+
+
+@dataclass(slots=True)
+class Login:
+    """The client that all requests with one token share. A client never changes its cluster."""
+
+    token: str | None
+    client: AsyncClient
+    etags: ETags
+    value_bytes_max: int
+    requests: int = 0
+    is_being_checked: bool = False
+
+    def __repr__(self) -> str:
+        return f"<Login with {self.requests} requests>"  # keeps the token out of logs
+
+
+class Logins:
+    """Opens, shares and replaces logins. The token None stands for anonymous requests."""
+
+    def __init__(self, connect: ClientFactory, timeout_s: float, *, allows_anonymous: bool) -> None:
+        self._connect = connect
+        self._allows_anonymous = allows_anonymous
+        self._logins: dict[str | None, Login] = {}
+        """The least recently used login comes first."""
+        self._attempts: dict[str | None, asyncio.Task[KVStoreError | None]] = {}
+        """Attempts to log in that are running, or that the cluster has just refused."""
+        self._turns = Quota(LOGINS_MAX, "logins", timeout_s)
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def __len__(self) -> int:
+        return len(self._logins)
+
+    async def cluster_allows_anonymous(self) -> bool:
+        """Returns whether the cluster accepts callers without a token. Raises Unavailable."""
+        async with self._connect(None) as client:
+            try:
+                await client.cluster_map()
+            except Unauthenticated:
+                return False
+        return True
+
+    async def acquire(self, authorization: str | None) -> Login:
+        """Returns the login for an Authorization header. Call `release` afterwards."""
+        token = None if authorization is None else _bearer_token(authorization)
+        while (login := self._logins.pop(token, None)) is None:
+            await self._log_in(token)
+        self._logins[token] = login
+        login.requests += 1
+        return login
+
+    def release(self, login: Login) -> None:
+        """Records the end of a request."""
+        login.requests -= 1
+        self._close_if_unused(login)
+
+    def on_failure(self, login: Login, problem: Exception) -> None:
+        """Drops a login whose token was revoked, and checks one that may have lost its cluster."""
+        if isinstance(problem, Unauthenticated):
+            self._drop(login)
+        elif isinstance(problem, Unavailable | OutcomeUnknown) and not login.is_being_checked:
+            login.is_being_checked = True
+            self._spawn(self._drop_if_cluster_replaced(login))
+
+    async def aclose(self) -> None:
+        """Closes all clients. All requests must have ended."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*(login.client.aclose() for login in self._logins.values()))
+
+    async def _log_in(self, token: str | None) -> None:
+        if token is not None and not self._allows_anonymous:
+            with suppress(Unauthenticated):
+                await self._log_in(None)  # a cluster without users would accept any token
+        if token in self._logins:
+            return
+        if token not in self._attempts:
+            self._attempts[token] = self._spawn(self._attempt(token))
+        if problem := await asyncio.shield(self._attempts[token]):
+            raise type(problem)(str(problem))  # a shared exception would collect all tracebacks
+
+    async def _attempt(self, token: str | None) -> KVStoreError | None:
+        kept_s = 0.0
+        try:
+            if token is None:  # every other login may depend on this one, so it does not queue
+                await self._add(token)
+            else:
+                async with self._turns:
+                    await self._add(token)
+        except Unauthenticated as problem:
+            kept_s = _REFUSAL_KEPT_S
+            return problem if token else Unauthenticated(f"a login is required: {_SEND_A_TOKEN}")
+        except KVStoreError as problem:
+            return problem
+        finally:
+            asyncio.get_running_loop().call_later(kept_s, self._attempts.pop, token)
+        return None
+
+    async def _add(self, token: str | None) -> None:
+        client = self._connect(token)
+        try:
+            cluster = await client.cluster_map()
+            if token is None and not self._allows_anonymous:
+                raise PermissionDenied(
+                    "the cluster no longer requires a login; restart the gateway with"
+                    " --allow-anonymous if that is intended"
+                )
+            self._make_room()
+        except BaseException:
+            await client.aclose()
+            raise
+        etags = ETags.of_cluster(cluster.cluster_id)
+        self._logins[token] = Login(token, client, etags, cluster.settings.value_bytes_max)
+
+    def _make_room(self) -> None:
+        if len(self._logins) < TOKENS_MAX:
+            return
+        for login in self._logins.values():
+            if not login.requests and login.token not in self._attempts:
+                self._drop(login)
+                return
+        raise ResourceExhausted(f"{TOKENS_MAX} different tokens are in use here: try again later")
+
+    async def _drop_if_cluster_replaced(self, login: Login) -> None:
+        """Drops all logins of a cluster if none of its nodes responds, and another cluster does."""
+        with suppress(KVStoreError):
+            try:
+                await login.client.cluster_map(timeout_s=_RECHECK_TIMEOUT_S)
+            except Unavailable:
+                async with self._connect(login.token) as client:
+                    found = ETags.of_cluster((await client.cluster_map()).cluster_id)
+                for each in [each for each in self._logins.values() if each.etags != found]:
+                    self._drop(each)
+        login.is_being_checked = False
+
+    def _drop(self, login: Login) -> None:
+        if self._logins.get(login.token) is login:
+            del self._logins[login.token]
+            self._close_if_unused(login)
+
+    def _close_if_unused(self, login: Login) -> None:
+        if not login.requests and self._logins.get(login.token) is not login:
+            self._spawn(login.client.aclose())
+
+    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+
+def _bearer_token(authorization: str) -> str:
+    match authorization.split():
+        case [scheme, token] if scheme.lower() == "bearer" and hash_token(token) is not None:
+            return token
+    raise Unauthenticated(f"the Authorization header is malformed: {_SEND_A_TOKEN}")
