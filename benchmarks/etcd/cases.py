@@ -118,7 +118,11 @@ class RunSize:
 
 
 class BlockingClients:
-    """Processes with one `Client` each, which serve many runs on one cluster."""
+    """Processes with one `Client` each, which serve many runs on one cluster.
+
+    They share a session, like the workers of a web server. Linux may divide the CPU among sessions
+    first, and etcd's callers have only one.
+    """
 
     def __init__(self, endpoints: str, python: str) -> None:
         self._command = (python, "-P", _BLOCKING_LOAD, endpoints)
@@ -127,7 +131,7 @@ class BlockingClients:
     def assign(self, case: Case, size: RunSize, seed: int) -> list[ClientProcess]:
         """Gives a run to as many processes as `case` has, and returns those processes."""
         while len(self._processes) < case.processes:
-            self._processes.append(ClientProcess(self._command))
+            self._processes.append(ClientProcess(self._command, new_session=False))
         assigned = self._processes[: case.processes]
         for caller, process in enumerate(assigned):
             run = Run(case.call, caller, seed * case.processes, **asdict(size))

@@ -33,16 +33,17 @@ class ClientFailed(Exception):
 class ClientProcess:
     """One load generator process. It inherits this process's standard error."""
 
-    def __init__(self, line: Sequence[str], plan: str = "") -> None:
+    def __init__(self, line: Sequence[str], plan: str = "", *, new_session: bool = True) -> None:
         """Starts the command `line`, and sends `plan`, if any, as its first line of input."""
-        # In its own session, the child does not get Ctrl-C. This process does, and stops the child.
+        # In its own group, the child does not get Ctrl-C. This process does, and stops the child.
         self._process = subprocess.Popen(
             line,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             bufsize=1,
-            start_new_session=True,
+            start_new_session=new_session,
+            process_group=None if new_session else 0,
         )
         if plan:
             self.send(plan)
