@@ -220,6 +220,8 @@ def _method(method: Function, blocking: BlockingClass) -> str:
         # A count, or a call that reports progress, has many steps, each with its own timeout.
         is_timed = "timeout_s" in options and "progress" not in options and method.name != "count"
         wrapper = "self._background.run({}, timeout_s)" if is_timed else "self._background.run({})"
+        if blocking.name == "Transaction" and method.name in _ON_ONE_KEY:
+            wrapper = "self._run_step({})"
     for name, (other, its_wrapper) in _FOR_THREADS.items():
         if re.match(rf"{name}\b", returns):
             method.returns = ast.parse(returns.replace(name, other), mode="eval").body

@@ -311,7 +311,7 @@ def decode_transaction(data: bytes) -> PartitionTransaction:
     except (error, KeyError, ValueError) as problem:
         if isinstance(problem, CodecError):
             raise
-        raise CodecError(f"a transaction of {len(data)} bytes is malformed: {problem}") from None
+        raise CodecError(f"a transaction of {len(data)} bytes is malformed: {problem}") from problem
 
 
 def _decode(data: bytes) -> PartitionTransaction:

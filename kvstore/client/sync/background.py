@@ -24,7 +24,7 @@ from kvstore.client.transport.fork import (
     register_fork_handler,
     reset_if_forked,
 )
-from kvstore.errors import ClientClosed, KVStoreError, Unavailable
+from kvstore.errors import ClientClosed, InvariantViolation, KVStoreError, Unavailable
 from kvstore.net.native import NativeThread, new_rlock, release_if_held, thread_id, unpatched
 
 T = TypeVar("T")
@@ -85,6 +85,20 @@ class BackgroundLoop:
             job.close()  # it may not have begun
             raise
         return result
+
+    def start_here(self, job: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+        """Runs `job` in the calling thread until it awaits `sleep(0)`, and the rest as `run` does.
+
+        Before that, `job` must not use the event loop.
+        """
+        try:
+            awaited = job.send(None)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+        if awaited is not None:
+            raise InvariantViolation("a blocking call waits for the event loop")
+        return self.run(job, timeout_s)
 
     def clean_up(self, job: Coroutine[Any, Any, None]) -> None:
         """Runs `job` on the loop, to its end even if the caller is interrupted.

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.client.dispatch.read_sections import FreshnessBound, ReadSection
+from kvstore.client.dispatch.read_sections import FreshnessBound, ProvisionalReads, ReadSection
 from kvstore.client.dispatch.sections import Section, WriteSection
 from kvstore.client.dispatch.write_queue import WriteSession
 from kvstore.client.interrupts import is_interrupt
@@ -146,27 +146,25 @@ class BlockingCalls:
         deadline_s: float,
         bound: FreshnessBound,
     ) -> Any:
-        """Reads the key `body` at the consistency level `kind` via the event loop, and blocks."""
+        """Reads the key `body` at the consistency level `kind`, and blocks.
+
+        Only the reads of transactions may bypass the event loop, which chooses among replicas.
+        """
+        if kind is ProvisionalReads and bound is None:
+            done = self._read_directly(kind, body, deadline_s)
+            if done is not None:
+                return done.result()
         return self._run_on_loop(
             partial(self._dispatcher.query, kind, partition, body, deadline_s, bound), deadline_s
         )
 
     async def read(self, key: bytes, deadline_s: float) -> bytes | None:
         """Implements `KeyDispatcher.read`: returns the stored record of `key`, or None."""
-        now_s = time.monotonic()
-        try:
-            if self._try_claim_sockets(now_s):
-                try:
-                    return self._read_directly(key, deadline_s)
-                finally:
-                    self._sockets.release()
-        except (NotExecuted, InDoubt, CodecError):
-            pass
-        except BaseException:  # whatever a signal handler raises
-            self._sockets.release_if_held()
-            raise
-        record: bytes | None = self._run_on_loop(
-            partial(self._dispatcher.read, key, deadline_s), deadline_s
+        done = self._read_directly(ReadSection, key, deadline_s)
+        record: bytes | None = (
+            self._run_on_loop(partial(self._dispatcher.read, key, deadline_s), deadline_s)
+            if done is None
+            else done.result()
         )
         return record
 
@@ -192,7 +190,7 @@ class BlockingCalls:
                     self._sockets.release()
         except NotExecuted:
             pass
-        except BaseException:  # as in `read`
+        except BaseException:  # as in `_read_directly`
             self._sockets.release_if_held()
             raise
         return self._run_on_loop(
@@ -208,15 +206,30 @@ class BlockingCalls:
 
     # --- direct calls, while only one thread is calling
 
-    def _read_directly(self, key: bytes, deadline_s: float) -> bytes | None:
-        """Reads `key` over this thread's socket. Raises NotExecuted or InDoubt if that fails."""
-        section = ReadSection()
-        partition = self._add(section, key, deadline_s)
-        result = self._sockets.send_section(self._dispatcher, partition, section, deadline_s)
-        if section.complete(result) is not None:
-            raise NotExecuted
-        record: bytes | None = section.futures[0].result()
-        return record
+    def _read_directly(
+        self, kind: type[Section], key: bytes, deadline_s: float
+    ) -> Future[Any] | None:
+        """Reads `key` from its leader over this thread's socket.
+
+        Returns a future that has the result, or None if the event loop must do the read.
+        """
+        sockets = self._sockets
+        try:
+            if self._try_claim_sockets(time.monotonic()):
+                try:
+                    section = kind()
+                    partition = self._add(section, key, deadline_s)
+                    section.bounds = [self.routing.floors[partition]]
+                    result = sockets.send_section(self._dispatcher, partition, section, deadline_s)
+                    return section.futures[0] if section.complete(result) is None else None
+                finally:
+                    sockets.release()
+        except (NotExecuted, InDoubt, CodecError):
+            pass
+        except BaseException:  # whatever a signal handler raises
+            sockets.release_if_held()
+            raise
+        return None
 
     def _write_directly(self, code: int, key: bytes, argument: bytes, deadline_s: float) -> Any:
         """Writes `key` over this thread's socket. Raises NotExecuted if the caller must retry."""
@@ -243,11 +256,13 @@ class BlockingCalls:
             doubt = "the partition has forgotten the write"
         if doubt is not None:
             return self._retry_on_loop(partition, section, doubt)
-        if rest is not None:
+        if isinstance(rest, Refusal):
             raise NotExecuted
         if section.request_id is not None:
             session.settle(section.request_id)
         self._sessions[partition] = session
+        if rest is not None:  # a transaction has locked the key
+            raise NotExecuted
         return section.futures[0].result()
 
     def _add(self, section: Section, key: bytes, deadline_s: float) -> PartitionId:

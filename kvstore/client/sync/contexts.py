@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Generic, Self
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
+from kvstore.client.transport.fork import reset_if_forked
 from kvstore.client.txn.transaction_writes import TransactionWrites
 from kvstore.client.usage import missing_call
 from kvstore.client.values import V
@@ -12,6 +14,8 @@ from kvstore.client.values import V
 if TYPE_CHECKING:
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
     from kvstore.client.txn.transaction import AsyncTransaction
+
+T = TypeVar("T")
 
 
 class ThreadedSnapshot(Generic[V]):
@@ -76,6 +80,13 @@ class ThreadedTransaction(TransactionWrites[V]):
     def _derive(self, source: AsyncTransaction[Any]) -> Any:
         """Returns the blocking form of `source`, a view of the same transaction."""
         return type(self)(source, self._background, self._owner)
+
+    def _run_step(self, step: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+        """Runs a read of one key, or the commit, and starts it in this thread if possible."""
+        reset_if_forked()
+        if self._state.may_start_here:
+            return self._background.start_here(step, timeout_s)
+        return self._background.run(step, timeout_s)
 
     def __enter__(self) -> Self:
         self._background.run(self._source.__aenter__())

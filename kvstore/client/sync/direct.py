@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import DecodeError
 
+from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import batch_request
 from kvstore.client.dispatch.routing import Routing
@@ -167,6 +168,9 @@ class DirectSockets:
         if status != _OK:
             raise InDoubt(", ".join(response.details))
         dispatcher.indexes.heard_s[partition] = connection.used_s
+        if section.wants_receipt and response.terms and response.revisions and response.indexes:
+            term, revision, index = response.terms[0], response.revisions[0], response.indexes[0]
+            section.receipt = Receipt(node.node_id, partition, term, revision, index, section.level)
         return response.results[0]
 
     def _request_headers(self, connection: BlockingConnection, node: NodeInfo) -> bytes:

@@ -24,6 +24,7 @@ from kvstore.client.sync.transaction import Transaction
 from kvstore.client.transport import fork
 from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
 from kvstore.client.txn.attempts import TxnAttempts
+from kvstore.client.txn.calling_thread import NO_THREAD, CallingThread
 from kvstore.client.txn.single_key import check_update, store_update
 from kvstore.client.values import V
 from kvstore.errors import InvalidArgument, InvariantViolation
@@ -203,7 +204,7 @@ class ThreadedClient(Generic[V]):
         check_update(key, function, ttl, keep_ttl)
 
         def attempt(txn: Transaction[V]) -> V:
-            old = self._background.run(txn._source._get(key))
+            old = txn._run_step(txn._source._get(key))
             return store_update(txn, key, function(old), ttl, keep_ttl=keep_ttl)
 
         return self._run(attempt, fence, timeout_s)
@@ -216,7 +217,7 @@ class ThreadedClient(Generic[V]):
         run = partial(self._background.run, timeout_s=timeout_s)
         try:
             while True:
-                source = attempts.begin_nowait() or run(attempts.begin_next())
+                source = attempts.begin_nowait(self._calling_thread()) or run(attempts.begin_next())
                 transaction = Transaction(source, self._background, self)
                 try:
                     with attempts.running_function():
@@ -226,11 +227,17 @@ class ThreadedClient(Generic[V]):
                     if is_interrupt(problem) or not run(attempts.should_retry(problem)):
                         raise
                 else:
-                    if run(attempts.commit()):
+                    if transaction._run_step(attempts.commit(), timeout_s):
                         return result
         except BaseException:
             self._background.call_soon(attempts.close)
             raise
+
+    def _calling_thread(self) -> CallingThread:
+        try:
+            return CallingThread(self._calls and self._calls.begin_nowait(None)[0])
+        except NeedsEventLoop:
+            return NO_THREAD
 
     def _run_key_call(
         self, job: Callable[[AsyncClient[V]], Coroutine[Any, Any, T]], timeout_s: float | None

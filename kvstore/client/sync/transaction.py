@@ -30,11 +30,11 @@ class Transaction(ThreadedTransaction[V]):
     def get(self, key: bytes | str) -> V | None:
         """Returns the value of `key`, or None."""
         self._usage.read("get", (key,))
-        return self._background.run(self._source.get(key))
+        return self._run_step(self._source.get(key))
 
     def exists(self, key: bytes | str) -> bool:
         """Returns whether `key` exists. Like `get`, this conflicts with any change of the key."""
-        return self._background.run(self._source.exists(key))
+        return self._run_step(self._source.exists(key))
 
     def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict from those of `keys` that exist to their values, in the given order."""

@@ -9,6 +9,7 @@ from inspect import isawaitable
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+from kvstore.client.txn.calling_thread import CallingThread
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
 from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
 from kvstore.client.txn.state import TxnState
@@ -53,13 +54,14 @@ class TxnAttempts(Generic[V]):
         """The keys that earlier attempts read or wrote."""
         self._conflicting_key: bytes | None = None
 
-    def begin_nowait(self) -> AsyncTransaction[V] | None:
-        """Begins the first attempt of a connected client, in any thread. Otherwise returns None."""
+    def begin_nowait(self, thread: CallingThread) -> AsyncTransaction[V] | None:
+        """Begins the first attempt of a connected client, in `thread`. Otherwise returns None."""
         dispatcher = self._client._core.dispatcher
         if self._retries.attempts or dispatcher is None or not dispatcher.is_started:
             return None
         transaction = self._next_transaction(dispatcher.loop.time())
         self._last.begin_with(dispatcher, self._deadline.end_s)
+        self._last.thread = thread
         return transaction
 
     async def begin_next(self) -> AsyncTransaction[V]:
@@ -156,6 +158,7 @@ class TxnAttempts(Generic[V]):
         returns True if they were inconsistent. If the reads cannot be validated, or there is no
         time for a retry, raises an error whose cause is `problem`.
         """
+        await self._last.thread.leave()
         if isinstance(problem, Unavailable):
             self._give_up_if_crowded_out(problem)
         if isinstance(problem, Unavailable | OutcomeUnknown | ClientClosed):
@@ -176,6 +179,7 @@ class TxnAttempts(Generic[V]):
         return False
 
     async def _back_off(self, conflict: TransactionConflict) -> None:
+        await self._last.thread.leave()
         self._keys.update(dict.fromkeys(self._last.used_keys[:SLICE_KEYS]))  # enough to queue by
         self._conflicting_key = conflict.key
         try:
@@ -185,7 +189,7 @@ class TxnAttempts(Generic[V]):
 
     def _give_up_if_crowded_out(self, cause: Exception | None = None) -> None:
         # If a request had enough time and still failed, the cause is an outage.
-        request_s = self._deadline.requested_s if cause else asyncio.get_running_loop().time()
+        request_s = self._deadline.requested_s if cause else self._last.now_s
         if self._retries.is_crowded_out(request_s, self._deadline.end_s):
             raise TransactionConflict(
                 f"none of {self._retries.attempts} attempts committed in time: contention for its"

@@ -13,6 +13,7 @@ from typing import Any
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.client.dispatch.many import submit_each
 from kvstore.client.dispatch.read_sections import FreshnessBound, ProvisionalReads, TtlReads
 from kvstore.client.dispatch.sections import Section
@@ -148,6 +149,12 @@ async def _find_last_revision(
     return provisional.last_revision(
         {key: decode_record(head) for key, (head, _receipt) in heads.items() if head is not None}
     )
+
+
+async def read_record(calls: KeyDispatcher, key: bytes, deadline_s: float) -> Record | None:
+    """Reads the record of `key`. It may be outdated, so the commit must validate it."""
+    stored, _ = await calls.query(ProvisionalReads, calls.partition_of(key), key, deadline_s, None)
+    return None if stored is None else record_of(key, stored)
 
 
 async def read_records(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from asyncio import sleep
+from asyncio import ensure_future, sleep
 from collections.abc import Callable, Iterable
 from copy import copy
 from itertools import chain, starmap
@@ -10,12 +10,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.levels import fresh_limits, require_versioned_rules
+from kvstore.client.interrupts import is_interrupt
 from kvstore.client.lock_records import is_lock_record, without_locks
 from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.txn.calling_thread import NO_THREAD
 from kvstore.client.txn.compare import (
     compare_unchanged,
     compare_value,
     find_changed_key,
+    read_record,
     read_records,
     read_ttl_ms,
     revision_of,
@@ -43,6 +46,7 @@ from kvstore.client.txn.two_phase import (
 )
 from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.levels import LARGE_TRANSACTIONS
 from kvstore.codec.change import decode_change_result
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import is_value_too_large
@@ -116,6 +120,8 @@ class TxnState:
         """For `Dispatcher.wait_in_doubt`, on the write that decides the transaction."""
         self._two_phase: TwoPhaseCommit | None = None
         """The last two-phase commit of the transaction, if any."""
+        self.thread = NO_THREAD
+        """The thread in which `read_one` and the commit may start."""
 
     def __repr__(self) -> str:
         state = "over" if self._is_over else "open"
@@ -134,6 +140,22 @@ class TxnState:
         """Begins the transaction on a client that is connected."""
         self._dispatcher, self._deadline.end_s = dispatcher, deadline_s
         self._first_limits = dispatcher.routing.limits
+
+    @property
+    def may_start_here(self) -> bool:
+        """Whether `read_one` and the commit may start in the current thread.
+
+        The key queues belong to the event loop, and so do the map refreshes of an old cluster.
+        """
+        dispatcher = self._dispatcher
+        if dispatcher is None or not dispatcher.is_started or self._turn:
+            return False
+        return self.thread.is_current and dispatcher.routing.map.level >= LARGE_TRANSACTIONS
+
+    @property
+    def now_s(self) -> float:
+        """The time on the event loop's clock."""
+        return (self._dispatcher or self._require_open()[0]).loop.time()
 
     async def has_limit_risen(self, problem: BaseException | None) -> bool:
         """Returns whether `problem` refuses a value under a limit that has since risen."""
@@ -162,7 +184,7 @@ class TxnState:
 
     async def ttl(self, full: bytes) -> float | None:
         """Implements `AsyncTransaction.ttl`."""
-        await self.read([full])
+        await self.read_one(full)
         record = self._read_set[full]
         if self._writes.value_of(full, record) is None:
             return 0.0
@@ -223,6 +245,7 @@ class TxnState:
     async def _read_pages(
         self, key_range: ScanRange, *, skips_locks: bool = False
     ) -> list[RangePage]:
+        await self.thread.leave()
         dispatcher, deadline_s = self._context
         await require_versioned_rules(dispatcher, deadline_s, "a range in a transaction")
         self._range_starts.append(key_range.start)
@@ -232,6 +255,17 @@ class TxnState:
             return key not in self._writes and not is_skipped
 
         return await read_pages(dispatcher, key_range, is_listed, self._deadline)
+
+    async def read_one(self, key: bytes) -> None:
+        """Reads `key`, unless it was read before."""
+        self._require_open()[0].routing.limits.check_key(key)
+        if key not in self._read_set:
+            self._allow_for(1)
+            await self._queue_for([key])
+            dispatcher, deadline_s = self._require_open()
+            dispatcher._check_open()
+            calls = self.thread.calls_or(dispatcher)
+            self._keep({key: await read_record(calls, key, deadline_s)})
 
     async def read(self, wanted: Iterable[bytes]) -> None:
         """Reads those of the `wanted` keys that were not read yet."""
@@ -248,11 +282,16 @@ class TxnState:
             await self._queue_for(keys[:SLICE_KEYS])
         for some in slices_of(keys, _READ_KEYS):
             dispatcher, deadline_s = self._require_open()
-            records = await read_records(dispatcher, some, deadline_s)
-            self._require_open()  # another task may have committed without validating these reads
+            self._keep(await read_records(dispatcher, some, deadline_s))
+
+    def _keep(self, records: dict[bytes, Record | None]) -> None:
+        """Adds `records` to the reads that the commit validates. Raises InvalidArgument if another
+        task or thread has begun the commit, which may have missed them."""
+        if not self._is_over:
             for key, record in records.items():
                 self._read_set.setdefault(key, record)  # of two concurrent reads, keep the first
                 self._read_bytes += 0 if record is None else len(record.value)
+        self._require_open()
 
     def _allow_for(self, more_keys: int = 0, more_bytes: int = 0) -> None:
         """Extends the deadline, if it may grow, for the transaction's size and that much more."""
@@ -264,6 +303,7 @@ class TxnState:
         """Before the first read, waits for this client's other transactions on `keys`."""
         is_first = not self._read_set and not self._ranges
         if self._turn is not None and is_first and self._turn.is_contended(keys):
+            await self.thread.leave()
             await self._turn.wait_for_turn(keys, self._context[1])
 
     def _strip_prefix(self, key: bytes) -> bytes:
@@ -338,7 +378,8 @@ class TxnState:
             else:
                 await self.confirm_reads(in_order=in_order)
         except Exception as problem:
-            self._failure = copy(problem)  # without the traceback, which refers to this object
+            if not is_interrupt(problem):
+                self._failure = copy(problem)  # without the traceback, which refers to this object
             raise
         self._failure, self._is_committed = None, True
 
@@ -369,6 +410,7 @@ class TxnState:
             self.has_sent_writes = True
             await self._commit_parts(parts, in_order=in_order)
             return
+        await self.thread.leave()
         run = LargeCommit(self._core, dispatcher, parts, self._deadline, len(self._prefix))
         run.waits_in_doubt = self.waits_in_doubt
         await run.split()
@@ -386,7 +428,8 @@ class TxnState:
             partition = dispatcher.partition_of(key)
             return parts.get(partition) or parts.setdefault(partition, TxnPart())
 
-        comparisons = chain(starmap(compare_unchanged, self._read_set.items()), self._conditions)
+        reads = self._read_set.copy()  # see `_keep`
+        comparisons = chain(starmap(compare_unchanged, reads.items()), self._conditions)
         await in_turns(comparisons, lambda each: part_of(each.key).comparisons.append(each))
         self._ranges.add_to(parts, dispatcher.partitions)
         await in_turns(writes, lambda each: part_of(each[1]).add(*each))
@@ -410,6 +453,7 @@ class TxnState:
             (part,) = parts.values()
             await self._commit_single_partition(part, dispatcher, deadline_s)
             return
+        await self.thread.leave()
         require_two_phase_commit(dispatcher)
         run = TwoPhaseCommit(self._core, dispatcher, parts, deadline_s, len(self._prefix))
         self._two_phase, run.waits_in_doubt = run, self.waits_in_doubt
@@ -421,6 +465,7 @@ class TxnState:
         Raises TransactionConflict unless all reads were valid at a single point in time.
         """
         self._is_over = True
+        await self.thread.leave()
         self._allow_for()
         dispatcher, _ = self._context
         # A refused commit may still hold the keys that it was to write.
@@ -491,6 +536,7 @@ class TxnState:
         """Returns the changed key that made the commit fail with a conflict; None if unknown."""
         if len(self._read_set) == 1 and not self._ranges and not self._conditions:
             return self._strip_prefix(*self._read_set)
+        await self.thread.leave()
         try:
             return await self.changed()
         except KVStoreError:
@@ -502,9 +548,10 @@ class TxnState:
         """Commits a single-partition transaction with one log entry."""
         dispatcher._check_open()
         argument = encode_transaction(part.transaction)
-        response = dispatcher.write(OperationKind.TRANSACTION, part.key, argument, deadline_s)
+        calls = self.thread.calls_or(dispatcher)
+        response = calls.write(OperationKind.TRANSACTION, part.key, argument, deadline_s)
         if self.waits_in_doubt is not None:
-            dispatcher.wait_in_doubt(response, self.waits_in_doubt)
+            dispatcher.wait_in_doubt(ensure_future(response), self.waits_in_doubt)
         _, encoded_result = await response
         result = decode_branch_result(encoded_result)
         if result.branch is Branch.ELSE:

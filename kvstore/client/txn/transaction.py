@@ -87,13 +87,13 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def _get(self, key: bytes | str) -> V | None:
         full = self._client._full_key(key)
-        await self._state.read([full])
+        await self._state.read_one(full)
         return self._client._decode_value(key, self._state.value_of(full))
 
     async def exists(self, key: bytes | str) -> bool:
         """Returns whether `key` exists. Like `get`, this conflicts with any change of the key."""
         full = self._client._full_key(key)
-        await self._state.read([full])
+        await self._state.read_one(full)
         return self._state.value_of(full) is not None
 
     async def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:

@@ -20,6 +20,7 @@ from kvstore import AsyncClient, Client, Codec, ScanExpired, SyncLock
 from kvstore.client.sync import background as background_module
 from kvstore.client.sync import handover
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
+from kvstore.cluster.levels import LARGE_TRANSACTIONS
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
@@ -75,6 +76,7 @@ def call_with_timeout(call: Callable[[], Any]) -> Any:
 
 @pytest.fixture
 def kv(background: BackgroundCluster) -> Iterator[Client]:
+    background.cluster.level = LARGE_TRANSACTIONS  # transactions start in the calling thread
     with Client(background.cluster.endpoints, timeout_s=15) as kv:
         for _ in range(WARM_UP_CALLS):
             kv.put_many(dict.fromkeys(KEYS, "1"))
