@@ -43,6 +43,8 @@ from kvstore.storage.state.intents import Intent
 
 ABANDONED_AFTER_MS = 500
 """An intent older than this is assumed to be abandoned by its client."""
+_COMMITS_KEPT: Final = 3
+"""A client has this many times ABANDONED_AFTER_MS to delete the status of its commit."""
 ABORTS_KEPT_MS = 60_000
 """How long an abort is remembered. A client whose step arrives even later must start over."""
 _REQUEST_TIMEOUT_S: Final = 3.0
@@ -358,7 +360,7 @@ class IntentResolver:
                 del seen[txn_id]  # the age of a status counts from the decision
                 if not txn_status.is_leased_at(self._host.clock_ms(replica) - ABORTS_KEPT_MS):
                     aborts.append(encode_abort(txn_id))
-            elif age_ms >= (ABORTS_KEPT_MS if is_aborted else ABANDONED_AFTER_MS):
+            elif age_ms >= (ABORTS_KEPT_MS if is_aborted else _COMMITS_KEPT * ABANDONED_AFTER_MS):
                 old.append((txn_id, txn_status))
         if aborts:
             self._propose(replica, OperationKind.ABORT, aborts[:_TASKS_MAX])

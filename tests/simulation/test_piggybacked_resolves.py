@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from kvstore.client.txn.piggyback import WAIT_S_MAX
+from kvstore.codec.command import OperationKind
 from tests.simulation.stage import a_stage, key_in
 from tests.simulation.test_large_transactions import (
     PREPARE,
@@ -55,6 +56,11 @@ def busy_program(stage, transactions=10):
 
 def test_transactions_in_a_row_take_two_messages_each_and_do_not_conflict(stage):
     assert steps_sent(busy_program(stage)).count([RESOLVE, PREPARE]) >= 7
+
+
+def test_a_forget_shares_the_log_entry_of_a_later_commit(stage):
+    program = busy_program(stage)
+    assert [OperationKind.FORGET, OperationKind.COMMIT] in steps_sent(program)
 
 
 def test_the_last_resolve_leaves_without_a_ride(stage):

@@ -18,6 +18,7 @@ from kvstore.codec.command import OperationKind
 WAIT_S_MAX: Final = 0.01
 """A resolve waits for the client's next write only if the last one came within this time."""
 _RESOLVE: Final = int(OperationKind.RESOLVE)
+_FORGET: Final = int(OperationKind.FORGET)
 
 
 class PiggybackedResolves:
@@ -58,7 +59,7 @@ class PiggybackedResolves:
 
     def before_write(self, partition: PartitionId) -> None:
         """Moves queued resolves ahead of the write that is about to be queued for `partition`."""
-        self._move(self._queues[partition])
+        self._move(self._queues[partition], _RESOLVE)
         if not self.waiting:
             return
         is_soon = self._dispatcher.loop.time() - self._last_queued_s <= WAIT_S_MAX
@@ -69,11 +70,17 @@ class PiggybackedResolves:
             source = self._queues[other]
             if _RESOLVE not in source.section.codes or routing.presumed_leader(other) is node:
                 del self.waiting[other]
-                self._move(source)
+                self._move(source, _RESOLVE)
 
-    def _move(self, source: PartitionQueue[WriteSection]) -> None:
+    def before_step(self, partition: PartitionId) -> None:
+        """Lets queued forgets share the log entry of a prepare or commit in `partition`."""
+        if self._queues:
+            self._move(self._queues[partition], _FORGET)
+
+    def _move(self, source: PartitionQueue[WriteSection], kind: int) -> None:
+        """Makes the writes in `source` ordinary writes, if one of them is of this `kind`."""
         section = source.section
-        if _RESOLVE not in section.codes or source.failures:
+        if kind not in section.codes or source.failures:
             return
         source.section = BackgroundWrites()
         source.outbox.cost_bytes -= section.cost_bytes()

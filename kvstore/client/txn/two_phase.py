@@ -60,8 +60,9 @@ _IN_ORDER_S_MAX: Final = 0.3
 """Partitions prepare one at a time for at most this long, and the others then prepare together.
 Otherwise a distant client would lock its first keys for as many round trips as it has partitions.
 """
-_FORGET_EVERY_S: Final = 0.25
-"""How often primary partitions are told to forget finished transactions, in one batch."""
+_FORGET_EVERY_S: Final = 1.0
+"""How often primary partitions are told to forget finished transactions, in one batch. A step of a
+later transaction in the same partition takes that request along sooner."""
 _BATCH_RESOLVES_ABOVE = 8
 """With more open transactions than this, resolves are batched every _RESOLVE_EVERY_S. That saves
 calls and log entries, but keeps the keys locked for longer.
@@ -263,6 +264,7 @@ class TwoPhaseCommit:
     def _send(self, kind: OperationKind, partition: PartitionId, step: bytes) -> Future[Any]:
         self._dispatcher._check_open()
         key, deadline_s = self._parts[partition].key, self._deadline_of(step)
+        self._piggybacked.before_step(partition)
         response = self._dispatcher.write(kind, key, step, deadline_s, self._receipts)
         if self.waits_in_doubt is not None and kind is OperationKind.COMMIT:
             self._dispatcher.wait_in_doubt(response, self.waits_in_doubt)
