@@ -305,10 +305,10 @@ class Raft(RaftAccessors):
     @property
     def has_ready(self) -> bool:
         """Whether `ready()` has work for the host. This is the most frequent call into the core."""
+        if self._state.has_ready or self._log.has_ready:
+            return True
         leader = self._roles.leader
-        return (
-            self._state.has_ready or self._log.has_ready or (leader is not None and leader.has_work)
-        )
+        return leader is not None and leader.has_work
 
     def ready(self, now_us: int | None = None, with_committed: bool = True) -> Ready:
         """Returns all pending work as the next `Ready`. `now_us` is the current time, for leases.
@@ -329,19 +329,20 @@ class Raft(RaftAccessors):
             read_states = leader.reads.take()
             if committed:
                 leader.release(committed)
-        bundle = Ready(
-            number=state.ready_number,
-            snapshot=snapshot,
-            entries=entries,
-            hard_state=hard_state,
-            must_sync=must_sync or bool(entries) or snapshot is not None,
-            messages=tuple(state.messages),
-            messages_after_persist=tuple(state.messages_after_persist),
-            committed=committed,
-            read_states=read_states,
-            role=state.role,
-            term=state.term,
-            leader=state.leader,
+        must_sync = must_sync or bool(entries) or snapshot is not None
+        bundle = Ready(  # keywords would make this call much slower
+            state.ready_number,
+            snapshot,
+            entries,
+            hard_state,
+            must_sync,
+            tuple(state.messages),
+            tuple(state.messages_after_persist),
+            committed,
+            read_states,
+            state.role,
+            state.term,
+            state.leader,
         )
         state.messages.clear()
         state.messages_after_persist.clear()

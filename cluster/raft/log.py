@@ -237,7 +237,9 @@ class RaftLog:
     @property
     def has_ready(self) -> bool:
         """Whether there are unstable entries, committed entries or a snapshot for the host."""
-        return bool(self._unstable) or self.snapshot is not None or self.has_committed
+        if self._unstable or self.snapshot is not None:
+            return True
+        return self.has_committed
 
     @property
     def is_installing(self) -> bool:

@@ -205,12 +205,10 @@ class ReplicaState:
     def has_ready(self) -> bool:
         """Whether there are messages to send, or the term, vote, commit index, role or leader has
         changed since the last `Ready`."""
+        if self.messages or self.messages_after_persist or self.changed:
+            return True
         return (
-            bool(self.messages)
-            or self._reported_commit != self.log.commit
-            or bool(self.messages_after_persist)
-            or self.changed
-            or self._hard_state_number > self.ready_number
+            self._reported_commit != self.log.commit or self._hard_state_number > self.ready_number
         )
 
     def take_hard_state(self) -> tuple[HardState | None, bool]:

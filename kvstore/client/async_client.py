@@ -20,6 +20,7 @@ from kvstore.client.txn.compare import transact_across_partitions
 from kvstore.client.txn.single_key import check_update, put_if_exists, store_update
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.values import ByKey, Codec, V
+from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
@@ -537,14 +538,16 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         async def write(limits: Limits) -> TransactionResult:
             transaction = checked_transaction(self._prefix, compare, then, otherwise, fence, limits)
             branches = (tuple(then), tuple(otherwise))
-            if any(getattr(each, "keep_ttl", False) for branch in branches for each in branch):
+            if limits.level < VERSIONED_RULES and any(
+                getattr(each, "keep_ttl", False) for branch in branches for each in branch
+            ):
                 await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
-            partitions = {dispatcher.partition_of(key) for key in transaction.keys()}  # noqa: SIM118 - not a dict
-            if len(partitions) > 1:
+            keys = transaction.keys()
+            if len(set(map(dispatcher.partition_of, set(keys)))) > 1:
                 return await transact_across_partitions(
                     self._core, self._prefix, transaction, branches, deadline_s, receipts
                 )
-            key, argument = next(transaction.keys()), encode_transaction(transaction)
+            key, argument = keys[0], encode_transaction(transaction)
             check_operation_bytes(key, argument, limits)
             _, result = await dispatcher.write(_TRANSACTION, key, argument, deadline_s, receipts)
             return transaction_result(key, result, *branches)

@@ -51,6 +51,9 @@ class CommandOutcome(IntEnum):
     never reaches a client: the node reports it as the status of the section."""
 
 
+_DONE: Final = int(CommandOutcome.DONE)
+
+
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Results:
     """The results of an applied command, parallel to its operations."""
@@ -80,7 +83,7 @@ def encode_results(revisions: Sequence[int], extras: Sequence[bytes | None] | No
     """Encodes an applied command's results. `extras` is parallel to `revisions`, or None."""
     count = len(revisions)
     flags = 0 if extras is None else _EXTRAS
-    head = _HEAD.pack(RESULTS_FORMAT, CommandOutcome.DONE, flags, count)
+    head = _HEAD.pack(RESULTS_FORMAT, _DONE, flags, count)
     data = head + u64s(count).pack(*revisions)
     return data if extras is None else data + encode_optional_list(extras)
 
@@ -106,10 +109,10 @@ def decode_results(data: bytes) -> Results | Refusal:
     try:
         if data[0] != RESULTS_FORMAT:
             raise CodecError(f"results of format {data[0]} are not known here")
-        outcome = CommandOutcome(data[1])
-        if outcome is CommandOutcome.READ_ONLY:
-            raise CodecError("a refusal of read-only keys has no results")
-        if outcome is not CommandOutcome.DONE:
+        if data[1] != _DONE:
+            outcome = CommandOutcome(data[1])
+            if outcome is CommandOutcome.READ_ONLY:
+                raise CodecError("a refusal of read-only keys has no results")
             return Refusal(outcome, _REFUSED.unpack(data)[2])
         _format, _outcome, flags, count = _HEAD.unpack_from(data)
         if flags & ~_EXTRAS:

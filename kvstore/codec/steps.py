@@ -46,7 +46,12 @@ from typing import Any, Final
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list, u64s
 from kvstore.codec.change import needs_clock
 from kvstore.codec.command import OPERATIONS, TRANSACTION_KINDS, ClockUsage, Command, OperationKind
-from kvstore.codec.transaction import PartitionTransaction, decode_transaction, encode_transaction
+from kvstore.codec.transaction import (
+    RANGES_FORMAT,
+    PartitionTransaction,
+    decode_transaction,
+    encode_transaction,
+)
 
 STEP_FORMAT: Final = 1
 PIECE_FORMAT: Final = 2
@@ -420,8 +425,21 @@ def is_timed_operation(kind: int, argument: bytes) -> bool:
     clock = OPERATIONS[kind].clock
     if clock is not ClockUsage.BY_ARGUMENT:
         return clock is ClockUsage.ALWAYS
-    transaction = transaction_in(kind, argument)
-    return needs_clock(argument) if transaction is None else transaction.is_timed
+    if kind == OperationKind.CHANGE:
+        return needs_clock(argument)
+    return decode_transaction(argument, checks_arguments=False).is_timed
+
+
+def checks_ranges(kind: int, argument: bytes) -> bool:
+    """Returns whether a valid TRANSACTION, PREPARE or COMMIT has range checks, without decoding
+    its transaction."""
+    start = 0
+    if kind == OperationKind.PREPARE:
+        head = _PIECE if argument[0] == PIECE_FORMAT else _PREPARE
+        start = head.size + head.unpack_from(argument)[3]
+    elif kind == OperationKind.COMMIT:
+        start = _decode_participants(argument, _COMMIT.size, _COMMIT.unpack_from(argument)[4])[2]
+    return argument[start] == RANGES_FORMAT
 
 
 def encode_step_result(result: StepResult) -> bytes:
@@ -461,12 +479,12 @@ def decode_txn_status(data: bytes) -> TxnStatus:
 def _unpack_step(layout: Struct, data: bytes, *, whole: bool = False) -> tuple[Any, ...]:
     """Checks the format byte and returns the fields after it. `whole` forbids trailing bytes."""
     try:
-        number, *fields = layout.unpack(data) if whole else layout.unpack_from(data)
+        fields = layout.unpack(data) if whole else layout.unpack_from(data)
     except error as problem:
         raise CodecError(f"a step of {len(data)} bytes is malformed: {problem}") from problem
-    if number != STEP_FORMAT:
-        raise CodecError(f"steps of format {number} are not known here")
-    return tuple(fields)
+    if fields[0] != STEP_FORMAT:
+        raise CodecError(f"steps of format {fields[0]} are not known here")
+    return fields[1:]
 
 
 def _decode_participants(

@@ -28,7 +28,7 @@ response  u8 branch | u16 position | results (codec/results.py), or the refused 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum, unique
 from struct import Struct, error
@@ -68,6 +68,8 @@ _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
 _RESULT: Final = Struct("<BH")
 _NO_OPERATIONS: Final = bytes(3 * _U32.size)
+_PUT: Final = int(OperationKind.PUT)
+_CHANGE: Final = int(OperationKind.CHANGE)
 _KINDS: Final = bytes(
     (OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE, OperationKind.GET)
 )
@@ -157,13 +159,14 @@ class Comparison:
         if self.subject is Subject.VALUE:
             actual = b"" if record is None else record.value
         else:
-            number = 0
-            if record is not None:
-                number = {
-                    Subject.VERSION: record.version,
-                    Subject.CREATE_REVISION: record.create_revision,
-                    Subject.MOD_REVISION: record.mod_revision,
-                }[self.subject]
+            if record is None:
+                number = 0
+            elif self.subject is Subject.MOD_REVISION:
+                number = record.mod_revision
+            elif self.subject is Subject.VERSION:
+                number = record.version
+            else:
+                number = record.create_revision
             # Big-endian numbers of equal length compare like their bytes.
             actual, expected = number.to_bytes(8, "big"), expected[::-1]
         if self.relation is Relation.EQUAL:
@@ -214,21 +217,18 @@ class PartitionTransaction:
         self.otherwise = otherwise
         self.ranges = ranges
 
-    def keys(self) -> Iterator[bytes]:
-        """Yields all keys that the transaction mentions, possibly with duplicates."""
-        for comparison in self.comparisons:
-            yield comparison.key
-        yield from self.then.keys
-        yield from self.otherwise.keys
+    def keys(self) -> list[bytes]:
+        """Returns all keys that the transaction mentions, possibly with duplicates."""
+        return [*[each.key for each in self.comparisons], *self.then.keys, *self.otherwise.keys]
 
     @property
     def is_timed(self) -> bool:
         """Whether the transaction needs the leader's clock: it sets a TTL or checks a range."""
-        return bool(self.ranges) or any(
-            kind == OperationKind.CHANGE and needs_clock(argument)
-            for branch in (self.then, self.otherwise)
-            for kind, argument in zip(branch.kinds, branch.arguments, strict=True)
-        )
+        for branch in (self.then, self.otherwise):
+            for position, kind in enumerate(branch.kinds):
+                if kind == _CHANGE and needs_clock(branch.arguments[position]):
+                    return True
+        return bool(self.ranges)
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -293,6 +293,9 @@ def encode_transaction(transaction: PartitionTransaction) -> bytes:
             each.operand,
         )
     for branch in (transaction.then, transaction.otherwise):
+        if not (branch.kinds or branch.keys or branch.arguments):
+            parts.append(_NO_OPERATIONS)
+            continue
         parts += (
             _U32.pack(len(branch.kinds)),
             branch.kinds,
@@ -304,14 +307,21 @@ def encode_transaction(transaction: PartitionTransaction) -> bytes:
     return b"".join(parts)
 
 
-def decode_transaction(data: bytes) -> PartitionTransaction:
-    """Decodes a transaction and validates all changes in it. Raises CodecError."""
+def decode_transaction(data: bytes, *, checks_arguments: bool = True) -> PartitionTransaction:
+    """Decodes a transaction. Raises CodecError.
+
+    `checks_arguments` may be false for a transaction that is known to be valid.
+    """
     try:
-        return _decode(data)
+        transaction = _decode(data)
     except (error, KeyError, ValueError) as problem:
         if isinstance(problem, CodecError):
             raise
         raise CodecError(f"a transaction of {len(data)} bytes is malformed: {problem}") from problem
+    if checks_arguments:
+        _check_arguments(transaction.then)
+        _check_arguments(transaction.otherwise)
+    return transaction
 
 
 def _decode(data: bytes) -> PartitionTransaction:
@@ -361,7 +371,7 @@ def _decode_comparison(data: bytes, at: int) -> tuple[Comparison, int]:
     if at > len(data):
         raise CodecError("a comparison is cut short")
     comparison = Comparison(key, _SUBJECTS[subject], _RELATIONS[relation], operand)
-    if comparison.subject is not Subject.VALUE and len(operand) != _U64.size:
+    if length != _U64.size and comparison.subject is not Subject.VALUE:
         raise CodecError(
             f"a {comparison.subject.name.lower()} of {len(operand)} bytes is malformed"
         )
@@ -381,12 +391,15 @@ def _decode_operations(data: bytes, at: int) -> tuple[Operations, int]:
         raise CodecError("the lists of a transaction differ in length")
     if kinds.translate(None, _KINDS):
         raise CodecError("a transaction has an operation that cannot be part of one")
-    for kind, argument in zip(kinds, arguments, strict=True):
-        if kind == OperationKind.CHANGE:
-            decode_change(argument)
-        elif kind != OperationKind.PUT and argument:
-            raise CodecError("a get or delete has no argument")
     return Operations(kinds, keys, arguments), at
+
+
+def _check_arguments(operations: Operations) -> None:
+    for position, kind in enumerate(operations.kinds):
+        if kind == _CHANGE:
+            decode_change(operations.arguments[position])
+        elif kind != _PUT and operations.arguments[position]:
+            raise CodecError("a get or delete has no argument")
 
 
 def _check_count(count: int) -> None:

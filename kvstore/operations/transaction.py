@@ -123,8 +123,8 @@ def checked_transaction(
         triples = _encode_each(
             name, operations, lambda each: encode_operation(prefix, each, fence, limits)
         )
-        kinds = bytes(kind for kind, _key, _argument in triples)
-        return Operations(kinds, [each[1] for each in triples], [each[2] for each in triples])
+        kinds, keys, arguments = zip(*triples, strict=True) if triples else ((), (), ())
+        return Operations(bytes(kinds), list(keys), list(arguments))
 
     comparisons = _encode_each(
         "compare", compare, lambda each: _encode_comparison(prefix, each, limits)
@@ -132,7 +132,7 @@ def checked_transaction(
     transaction = PartitionTransaction(
         comparisons, branch("then", then), branch("otherwise", otherwise)
     )
-    if next(transaction.keys(), None) is None:
+    if not (compare or then or otherwise):
         raise InvalidArgument("the transaction names no key; give it an operation or a comparison")
     return transaction
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from kvstore.cluster.errors import NotLeader, ProposalRefused
 from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term, replica_of
@@ -25,6 +26,8 @@ from kvstore.replica.requests import (
     WriteRequest,
 )
 from kvstore.storage.state.partition_state import PartitionState
+
+_LEADER: Final = Role.LEADER
 
 OUTCOME_UNKNOWN = SectionResult(
     SectionStatus.UNKNOWN,
@@ -88,7 +91,7 @@ class Replica:
     @property
     def is_leader(self) -> bool:
         """Whether this replica believes that it leads. Only ReadIndex and commits prove it."""
-        return self.core.role is Role.LEADER
+        return self.core.role is _LEADER
 
     @property
     def leader(self) -> ReplicaId | None:
@@ -192,7 +195,7 @@ class Replica:
         """
         for state in ready.read_states:
             self._confirm(state)
-        leads_in = ready.term if ready.role is Role.LEADER else None
+        leads_in = ready.term if ready.role is _LEADER else None
         if leads_in == self._was_leader_in:
             return []
         lost, self._was_leader_in = self._was_leader_in is not None, leads_in

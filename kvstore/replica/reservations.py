@@ -63,6 +63,11 @@ class _PartitionReservations:
     sorted_keys: tuple[list[bytes], list[bytes]] | None = None
     """The sorted keys of `from_readers` and `from_writers`, once a command has needed them."""
 
+    @property
+    def has_any(self) -> bool:
+        """Whether a key or a lock is reserved."""
+        return bool(self.from_readers or self.from_writers or self.locks or self.for_bulk)
+
     def find_conflict(self, claims: KeyClaims, *, is_piece: bool) -> bytes | None:
         """Returns a key or lock that a transaction needs but that is reserved, or None.
 
@@ -197,7 +202,7 @@ class Reservations(HostPart):
         the command can write.
         """
         reserved = self._reservations_of(state)
-        if reserved is None:
+        if reserved is None or not (len(state.intents) or reserved.has_any):
             return data
         command, intents = decode_command(data), state.intents
         until_s = self._monotonic_s() + RESERVED_S

@@ -159,11 +159,9 @@ class Leader:
 
     def release(self, committed: tuple[Entry, ...]) -> None:
         """Subtracts the size of the `committed` entries of a `Ready` from `uncommitted_bytes`."""
-        if committed[-1].index >= self._term_start:
-            term_start = self._term_start
-            self.uncommitted_bytes -= sum(
-                [len(entry.data) for entry in committed if entry.index >= term_start]
-            )
+        for entry in committed:
+            if entry.index >= self._term_start:
+                self.uncommitted_bytes -= len(entry.data)
 
     # Time
 

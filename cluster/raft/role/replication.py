@@ -131,6 +131,8 @@ class Replication:
                 return
             self._send_append(peer, progress.next - 1, entries)
             progress.on_sent(len(entries), size, now)
+            if progress.next > self._state.log.last_index:
+                return
 
     def _next_batch(self, progress: Progress, batches: dict[tuple[int, int], _Batch]) -> _Batch:
         """Returns the next entries to send, or none if all were sent or the window is full."""

@@ -302,8 +302,8 @@ class Lane(ABC):
                     break
                 parts.append((queue, section))
                 bytes_left -= section.cost_bytes()
-                count -= len(section)
-                if not is_single:
+                count -= len(section.futures)
+                if not is_single or not queue.has_pending:
                     break  # one log entry for each partition and call
         return parts
 
@@ -400,8 +400,11 @@ class Lane(ABC):
             self._remove_call(call)
 
     def _build_request(self, parts: CallSections) -> kv_pb2.BatchRequest:
-        partitions = [queue.partition for queue, _ in parts]
-        bodies = [section.body() for _, section in parts]
+        partitions: list[PartitionId] = []
+        bodies: list[bytes] = []
+        for queue, section in parts:
+            partitions.append(queue.partition)
+            bodies.append(section.body())
         return batch_request(self._routing, self.kind.wire_kind, partitions, bodies)
 
     def _remove_call(self, call: BatchRpc) -> None:

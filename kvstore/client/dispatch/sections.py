@@ -301,22 +301,18 @@ class WriteSection(Section):
         self.has_large_result = is_large(result)
         if not len(revisions) == len(extras) == len(self.futures):
             raise CodecError(f"{len(extras)} results answer {len(self.futures)} operations")
-        reasons = [
-            None if extra is None else _retry_reason(self.codes[position], extra)
-            for position, extra in enumerate(extras)
-        ]
+        reasons: list[ChangeStatus | None] = []
+        outcomes: list[int | tuple[int, bytes]] = []
+        for position, extra in enumerate(extras):
+            reasons.append(None if extra is None else _retry_reason(self.codes[position], extra))
+            outcomes.append(revisions[position] if extra is None else (revisions[position], extra))
         if reasons[0] is ChangeStatus.BUSY:
             reasons[0] = None
-        done = [reason is None for reason in reasons]
-        outcomes = [
-            revision if extra is None else (revision, extra)
-            for revision, extra in zip(revisions, extras, strict=True)
-        ]
-        complete_futures(
-            list(compress(self.futures, done)), list(compress(outcomes, done)), self.receipt
-        )
-        if all(done):
+        if not any(reasons):
+            complete_futures(self.futures, outcomes, self.receipt)
             return None
+        done = [reason is None for reason in reasons]
+        complete_futures(list(compress(self.futures, done)), compress(outcomes, done), self.receipt)
         rest = self.without(done)
         rest.was_key_locked = ChangeStatus.HELD in reasons
         return rest
@@ -327,7 +323,7 @@ class WriteSection(Section):
 
     def cost_bytes(self) -> int:
         """Returns the size of the keys and values, plus a constant for each operation."""
-        return super().cost_bytes() + sum(map(len, self.arguments))
+        return sum(map(len, self.keys + self.arguments)) + OPERATION_COST_BYTES * len(self.futures)
 
     def count_that_fits(self, count_max: int) -> int:
         """Returns how many of the first `count_max` writes fit in one log entry.
@@ -339,7 +335,7 @@ class WriteSection(Section):
         return count_that_fits(bytes(self.codes[:count_max]), self.arguments[:count_max])
 
     def _cost_of(self, position: int) -> int:
-        return super()._cost_of(position) + len(self.arguments[position])
+        return len(self.keys[position]) + len(self.arguments[position]) + OPERATION_COST_BYTES
 
 
 class BackgroundWrites(WriteSection):

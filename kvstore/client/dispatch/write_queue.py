@@ -73,7 +73,7 @@ class WriteSession:
 
     def has_capacity(self) -> bool:
         """Returns whether another write batch may start without exceeding OPEN_SEQUENCES_MAX."""
-        return self._next_sequence - self.lowest < OPEN_SEQUENCES_MAX
+        return not self.open or self._next_sequence - self.lowest < OPEN_SEQUENCES_MAX
 
     def resume(self, client: bytes, opened_after: int) -> None:
         """Makes the first command the retry of one that was sent with these values, by others."""
@@ -168,7 +168,8 @@ class WriteQueue(PartitionQueue[WriteSection]):
 
     def dequeue(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
         """Dequeues the next batch, with its request id. A retry is never split to fit limits."""
-        self._drop_abandoned()
+        if self.retries:
+            self._drop_abandoned()
         # Settle abandoned sections that are still in flight, so their results are not kept.
         while (oldest := self.session.oldest) is not None and oldest.is_abandoned:
             self.settle(oldest)

@@ -203,7 +203,7 @@ class LockQueue:
         """
         if not head.entries:
             (is_empty,) = self.compare_empty(head.marker_revision)
-            return is_empty, [Delete(self._marker)]
+            return is_empty, [Delete(self._marker)] if head.marker_revision else []
         entry, *others = head.entries
         writes: list[Operation] = [
             Put(entry.key, b"%s %s" % (_encode_ttl(entry.ttl_s), _FREE), entry.ttl_s)

@@ -23,6 +23,9 @@ _PIECES_AT_ONCE: Final = 4
 """A transaction that would fill more pieces is sent in pieces even if each part fits an entry.
 Otherwise the nodes would apply all its parts at once, and other writes would wait for that."""
 _BYTES_AT_ONCE: Final = 8 << 20
+_TINY_KEYS: Final = 16
+_TINY_BYTES: Final = 64 << 10
+"""A transaction up to this size is far below every limit, and need not be encoded to check that."""
 _STARVING_WRITES_MIN: Final = 64
 _FRAMING_BYTES: Final = 9
 """The most bytes that encode an operation or a comparison, besides its key and operand."""
@@ -69,7 +72,9 @@ async def is_large(
     """Returns whether to treat the transaction of `parts` as large, instead of giving each part
     one log entry. Raises InvalidArgument if neither is possible."""
     try:
-        check_limits(parts, dispatcher.routing.limits, prefix_bytes)
+        has_ranges = any(part.ranges for part in parts.values())
+        if has_ranges or size.keys > _TINY_KEYS or size.bytes > _TINY_BYTES:
+            check_limits(parts, dispatcher.routing.limits, prefix_bytes)
     except InvalidArgument as refusal:
         if dispatcher.routing.map.level < LARGE_TRANSACTIONS:
             await dispatcher.refresh(deadline_s)  # the upgrade may have finished since the last map

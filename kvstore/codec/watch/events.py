@@ -43,7 +43,7 @@ _TRANSACTION: Final = Struct("<III")
 _SIMPLE_HEAD: Final = _HEAD.pack(EVENTS_FORMAT, 0, 0)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class TransactionEvents:
     """Locates the events of one transaction among the events of an entry."""
 
@@ -54,6 +54,12 @@ class TransactionEvents:
     """The number of writes of the whole transaction, across all partitions."""
     id: bytes
     """The transaction's id, unique in the cluster."""
+
+    def __init__(self, first: int, events: int, writes: int, id: bytes) -> None:
+        self.first = first
+        self.events = events
+        self.writes = writes
+        self.id = id
 
 
 @dataclass(slots=True)

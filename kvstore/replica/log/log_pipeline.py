@@ -296,6 +296,8 @@ class LogPipeline(HostPart):
 
 def _split_into_runs(entries: tuple[Entry, ...]) -> list[tuple[Entry, ...]]:
     """Splits `entries` into runs, one per log record, of up to about RECORD_BYTES_TARGET each."""
+    if len(entries) == 1:
+        return [entries]
     runs: list[tuple[Entry, ...]] = []
     first = 0
     size = 0

@@ -148,8 +148,10 @@ def _keeps_order(message: GroupMessage) -> bool:
 def _size(message: GroupMessage) -> int:
     body = message[1]
     if isinstance(body, AppendRequest):
-        sizes = [_ENTRY_OVERHEAD_BYTES + len(entry.data) for entry in body.entries]
-        return _MESSAGE_OVERHEAD_BYTES + sum(sizes)
+        size = _MESSAGE_OVERHEAD_BYTES
+        for entry in body.entries:
+            size += _ENTRY_OVERHEAD_BYTES + len(entry.data)
+        return size
     if isinstance(body, SnapshotChunk):
         return _MESSAGE_OVERHEAD_BYTES + len(body.data)
     if isinstance(body, SnapshotAck):

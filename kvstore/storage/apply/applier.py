@@ -41,6 +41,9 @@ ROUND_WORK_BYTES = 8 << 20
 """Once a round's commands have done this much work, the round applies no further entry. Even a
 small command can reach the limit: it may rewrite large values, check ranges, or resolve intents."""
 
+_NORMAL: Final = EntryKind.NORMAL
+_MEMBERSHIP: Final = EntryKind.MEMBERSHIP
+
 
 class _ApplyPath(Protocol):
     """An apply path, fast or general, for the commands of one partition in one engine write."""
@@ -57,7 +60,7 @@ class _ApplyPath(Protocol):
         result."""
 
     def write(self, batch: WriteBatch) -> list[bytes]:
-        """Adds any remaining changes to `batch`, and returns the user keys that they change."""
+        """Adds any remaining changes to `batch`, and returns the engine keys that they change."""
 
 
 class _PartitionBatch:
@@ -150,7 +153,7 @@ def _apply(
         results.append(_apply_entries(part, path, history, ROUND_WORK_BYTES - work_bytes, until_s))
         if len(results[-1]) < len(part.entries):
             part.entries = part.entries[: len(results[-1])]
-        changed += [state.data_prefix + key for key in path.write(batch)]
+        changed += path.write(batch)
         state.write_tables(batch)
         batch.put(state.state_key, _position_after(part, path))
         configuration = latest_configuration(part.entries)
@@ -172,7 +175,7 @@ def latest_configuration(entries: Sequence[Entry]) -> bytes | None:
     """Returns the last configuration among `entries`, still encoded; None if there is none."""
     configuration = None
     for entry in entries:
-        if entry.kind is EntryKind.MEMBERSHIP:
+        if entry.kind is _MEMBERSHIP:
             configuration = entry.data
     return configuration
 
@@ -195,7 +198,7 @@ def _plan(work: RoundWork) -> list[_PartitionBatch]:
                 raise InvariantViolation(
                     f"group {state.group}: entry {index} to be applied where {expected} is next"
                 )
-            if not data or entry.kind is not EntryKind.NORMAL or is_mark(entry):
+            if not data or entry.kind is not _NORMAL or is_mark(entry):
                 commands.append(None)
                 continue
             try:
@@ -286,9 +289,11 @@ def _apply_entries(
             continue
         entry, request_id = entries[position], command.request_id
         if request_id is not None:
-            known = state.sessions.lookup(request_id, Index(entry.index - 1))
+            sessions = state.sessions
+            known = sessions.lookup(request_id, Index(entry.index - 1))
             if (
                 known is None
+                and not part.is_simple
                 and len(state.intents)
                 and must_refuse_for_intent(state.intents, command)
             ):
@@ -304,7 +309,7 @@ def _apply_entries(
         if history is not None and history.head is not None and path.revision != before:
             history.add(before, path.revision, path.events(command, entry.data, result))
         if request_id is not None:
-            state.sessions.store(request_id, entry.index, result)
+            sessions.store(request_id, entry.index, result)
         results.append(result)
         if path.work_bytes >= work_bytes_max or state.engine.read_s >= until_s:
             break
@@ -332,5 +337,5 @@ def _advance(part: _PartitionBatch, path: _ApplyPath) -> None:
     if state.is_prefetched or state.prefetched:
         state.forget_prefetched()
     if isinstance(path, PartitionChanges):
-        for expiry_ms in path.expiries():
+        for expiry_ms in path.expiries:
             state.expiries.record(expiry_ms)

@@ -8,7 +8,6 @@ entries.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from struct import Struct
 from typing import Final
 
@@ -69,7 +68,7 @@ from kvstore.storage.apply.range_checks import KEY_COST_BYTES, RangeChecker
 from kvstore.storage.apply.stored_records import StoredRecords
 from kvstore.storage.apply.two_phase import RunMode, TwoPhaseApplier
 from kvstore.storage.engine.engine import WriteBatch
-from kvstore.storage.state.expiry import expiry_key
+from kvstore.storage.state.expiry import NEVER_MS, expiry_key
 from kvstore.storage.state.history import HistoryChanges
 from kvstore.storage.state.partition_state import PartitionState
 
@@ -77,6 +76,10 @@ WORK_BYTES_MAX: Final = 32 << 20
 """The limit on the stored bytes that one command may rewrite or return."""
 
 _U64: Final = Struct("<Q")
+_PUT: Final = int(OperationKind.PUT)
+_DELETE: Final = int(OperationKind.DELETE)
+_CHANGE: Final = int(OperationKind.CHANGE)
+_TRANSACTION: Final = int(OperationKind.TRANSACTION)
 _LOCKED: Final = ChangeResult(ChangeStatus.HELD)
 _STEPS: Final = STEP_KINDS + bytes((OperationKind.YIELD,))
 _WRITES_ONE: Final = bytes([kind for kind in CLIENT_KINDS if OPERATIONS[kind].keys is KeyUsage.OWN])
@@ -93,18 +96,19 @@ class PartitionChanges:
         "_decoded",
         "_fences",
         "_has_expired",
-        "_has_set_ttl",
         "_history",
         "_index",
         "_intents",
         "_is_prepared",
         "_journal",
+        "_new_expiry_ms",
         "_ranges",
         "_records",
         "_rules",
         "_state",
         "_stored",
         "clock_ms",
+        "expiries",
         "revision",
         "work_bytes",
     )
@@ -114,22 +118,24 @@ class PartitionChanges:
         self._history = history
         self._stored = StoredRecords(state)
         self._journal = EventJournal(state.group, self._stored)
-        self._records = Overlay[bytes](self._stored.read, state.prefetched)
+        self._records: Overlay[bytes] = Overlay(self._stored.read, state.prefetched)
         """The current records. Only `_stored` knows their real sizes and whole values."""
-        self._fences = Overlay[int](state.fence_tokens)
+        self._fences: Overlay[int] = Overlay(state.fence_tokens)
         self._intents = state.intents
         self._ranges = RangeChecker(state, self._records, self._stored)
         self._index = Index(0)
         self._rules = 0
         self._has_expired = False
         """Whether the current command began by removing expired keys."""
-        self._has_set_ttl = False
-        """Whether this round gave a key a TTL that is not in the expiry index yet."""
+        self._new_expiry_ms = NEVER_MS
+        """The earliest expiry time that this round has set. The expiry index lacks it so far."""
         self._budget = 0
         self._is_prepared = False
         """Whether a prepare has already checked the current operations and locked their keys."""
         self._decoded: dict[bytes, tuple[bytes, Record]] = {}
         """The last record that was decoded for each key: decoding copies the value."""
+        self.expiries: list[int] = []
+        """The expiry times that `write` has added to the expiry index."""
         self.work_bytes = 0
         """The work, in bytes, that the commands have caused beyond their own size: stored bytes
         rewritten or returned, range checks, and the writes of resolved intents."""
@@ -175,11 +181,11 @@ class PartitionChanges:
         return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
 
     def write(self, batch: WriteBatch) -> list[bytes]:
-        """Adds all changes to `batch`, and returns the keys whose records change."""
+        """Adds all changes to `batch`, and returns the engine keys whose records change."""
         state = self._state
         changed: list[bytes] = []
         for key, before, after in self._records.changes():
-            changed.append(key)
+            changed.append(state.data_prefix + key)
             size = self._stored.size(key, before)
             if growth := rounded_size(len(after or b"")) - rounded_size(size):
                 batch.count_growth(growth, growth if before and after else 0)
@@ -193,14 +199,11 @@ class PartitionChanges:
             if old:
                 batch.delete(expiry_key(state.expiries.prefix, old, key))
             if new:
+                self.expiries.append(new)
                 batch.put(expiry_key(state.expiries.prefix, new, key), b"")
         for lock, _, token in self._fences.changes():
             batch.put(state.fence_key(lock), _U64.pack(token or 0))
         return changed
-
-    def expiries(self) -> Iterable[int]:
-        """Returns the expiry times of the changed records that have a TTL."""
-        return (each for _, _, after in self._records.changes() if (each := _expiry_of(after)))
 
     # --- operations
 
@@ -216,8 +219,8 @@ class PartitionChanges:
             self._records.fetch(operations.keys)
         revisions: list[int] = []
         extras: list[bytes | None] = []
-        parts = zip(operations.kinds, operations.keys, operations.arguments, strict=True)
-        for kind, key, argument in parts:
+        for position, kind in enumerate(operations.kinds):
+            key, argument = operations.keys[position], operations.arguments[position]
             before = self.revision
             extra, failure = self._apply_operation(kind, key, argument)
             if stop_on_failure and failure is not None:
@@ -244,15 +247,15 @@ class PartitionChanges:
         if len(self._intents) and not self._is_prepared and self._is_locked(kind, key):
             return encode_change_result(_LOCKED), _LOCKED
         extra: bytes | None = None
-        if kind == OperationKind.PUT:
+        if kind == _PUT:
             self._put(key, argument, 0)
-        elif kind == OperationKind.DELETE:
+        elif kind == _DELETE:
             self._delete(key)
-        elif kind == OperationKind.CHANGE:
+        elif kind == _CHANGE:
             result = self._apply_mutation(key, decode_change(argument))
             is_done = result.status in (ChangeStatus.DONE, ChangeStatus.ABSENT)
             return encode_change_result(result), None if is_done else result
-        elif kind == OperationKind.TRANSACTION:
+        elif kind == _TRANSACTION:
             extra = self._apply_transaction(argument)
         elif kind == OperationKind.POSTPONE:
             extra = postponed_result(argument)
@@ -298,8 +301,9 @@ class PartitionChanges:
         self._records.set(key, record)
         if stored is None:
             self._ranges.created.append(key)
-        self._has_set_ttl = self._has_set_ttl or expiry_ms > 0
-        self._journal.record(self.revision, OperationKind.PUT, key, value, stored)
+        if 0 < expiry_ms < self._new_expiry_ms:
+            self._new_expiry_ms = expiry_ms
+        self._journal.record(self.revision, _PUT, key, value, stored)
 
     def _delete(self, key: bytes, kind: OperationKind = OperationKind.DELETE) -> None:
         stored = self._records.get(key)
@@ -316,7 +320,8 @@ class PartitionChanges:
         the leader cannot know a TTL that is set by an entry still in flight, such as one that
         applies a prepared transaction's writes.
         """
-        if not self._has_set_ttl and not self._state.expiries.may_be_due(self.clock_ms):
+        now_ms = self.clock_ms
+        if now_ms < self._new_expiry_ms and not self._state.expiries.may_be_due(now_ms):
             return
         keys = keys_of(command)
         self._records.fetch(keys)
@@ -360,10 +365,9 @@ class PartitionChanges:
         is_absent = self._rules > 0 and result.status is ChangeStatus.ABSENT
         if fence is not None and (is_done or is_absent):
             self._fences.set(fence.lock, max(fence.token, self._highest_token(fence.lock)))
-        if not is_done:
-            return result
-        previous = stored if change.returns_previous else None
-        return ChangeResult(ChangeStatus.DONE, result.number, previous)
+        if is_done and change.returns_previous:
+            return ChangeResult(ChangeStatus.DONE, result.number, stored)
+        return result
 
     def _check_preconditions(
         self, change: Mutation, fence: Fence | None, old: Record | None
@@ -419,17 +423,17 @@ class PartitionChanges:
     # --- transactions
 
     def _apply_transaction(self, argument: bytes) -> bytes:
-        transaction = decode_transaction(argument)
+        transaction = decode_transaction(argument, checks_arguments=False)
         keys = [each.key for each in transaction.comparisons]
         self._records.fetch(keys)
         if len(self._intents) and any(self._intents.writer(key) is not None for key in keys):
             return _failed_transaction(encode_change_result(_LOCKED))
-        if self._intents.written_in(transaction.ranges) is not None:
+        if transaction.ranges and self._intents.written_in(transaction.ranges) is not None:
             return _failed_transaction(encode_change_result(_LOCKED))
         changed = self._check_ranges(transaction)
         if changed is not None and changed.status is StepStatus.FAILED:
             return _failed_transaction(changed.rest)
-        is_met = changed is None and all(self._holds(each) for each in transaction.comparisons)
+        is_met = changed is None and all(map(self._holds, transaction.comparisons))
         operations = transaction.then if is_met else transaction.otherwise
         first = len(self._journal)
         revisions, extras, failure = self._apply_atomically(operations, keep_changes=True)
@@ -496,7 +500,7 @@ class PartitionChanges:
         is_prepared = mode is RunMode.REPEAT or mode is RunMode.RESOLVE
         keep_changes = mode is RunMode.COMMIT or mode is RunMode.RESOLVE
         comparisons = () if is_prepared else transaction.comparisons
-        self._records.fetch([*transaction.then.keys, *(each.key for each in comparisons)])
+        self._records.fetch([*transaction.then.keys, *[each.key for each in comparisons]])
         for position, each in enumerate(comparisons):
             if not self._holds(each):
                 return StepResult(StepStatus.CHANGED, position)

@@ -17,8 +17,8 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.change import decode_change
-from kvstore.codec.command import ALL_LOCKS, Command, OperationKind
-from kvstore.codec.steps import decode_resolve, transaction_in
+from kvstore.codec.command import ALL_LOCKS, TRANSACTION_KINDS, Command, OperationKind
+from kvstore.codec.steps import checks_ranges, decode_resolve, transaction_in
 from kvstore.codec.transaction import (
     RANGE_BYTES_MAX,
     RANGE_KEYS_MAX,
@@ -33,6 +33,7 @@ KEPT_BYTES_MAX: Final = 8 << 20
 _FEW_RANGES: Final = 4
 _FEW_RANGE_KEYS: Final = 256
 """Checks of so few ranges and keys are not read ahead, unless the disk is known to be slow."""
+_SMALL_TRANSACTION_BYTES: Final = 512
 _PAGE_BYTES: Final = 1 << 20
 
 
@@ -123,6 +124,8 @@ def cold_headers(
 
 def cold_records(state: PartitionState, commands: Sequence[Command | None]) -> ColdReads | None:
     """Returns what the general apply path would have to read from a slow disk, if anything."""
+    if not _may_be_cold(state, commands):
+        return None
     footprint = _Footprint(state, commands)
     cold, ranges = footprint.uncached(), footprint.ranges
     if (
@@ -141,7 +144,30 @@ def cold_records(state: PartitionState, commands: Sequence[Command | None]) -> C
 
 def uncached_records(state: PartitionState, commands: Sequence[Command]) -> list[bytes]:
     """Returns the engine keys that the general apply path would have to read from a slow disk."""
-    return _Footprint(state, commands).uncached()
+    return _Footprint(state, commands).uncached() if _may_be_cold(state, commands) else []
+
+
+def _may_be_cold(state: PartitionState, commands: Sequence[Command | None]) -> bool:
+    """Returns whether it is worth decoding the transactions in `commands` to find all their reads.
+
+    A fast disk is only sampled, and one key of each small transaction is enough for that.
+    """
+    if state.engine.is_disk_slow:
+        return True
+    keys: list[bytes] = []
+    for command in commands:
+        if command is None:
+            continue
+        keys += command.keys
+        for position, kind in enumerate(command.kinds):
+            argument = command.arguments[position]
+            if kind in TRANSACTION_KINDS:
+                if len(argument) > _SMALL_TRANSACTION_BYTES or checks_ranges(kind, argument):
+                    return True
+            elif kind == OperationKind.RESOLVE:
+                intent = state.intents.first_of(decode_resolve(argument).id)
+                keys += () if intent is None else intent.claims.written
+    return bool(state.engine.uncached(state.data_prefix, keys)) or state.engine.is_disk_slow
 
 
 class _Footprint:

@@ -25,9 +25,12 @@ class Overlay(Generic[T]):
     def fetch(self, keys: Sequence[bytes]) -> None:
         """Loads any of `keys` that are not loaded yet. Must precede `get` of these keys."""
         before = self._before
-        unknown = list(dict.fromkeys(key for key in keys if key not in before))
+        unknown: dict[bytes, None] = {}
+        for key in keys:
+            if key not in before:
+                unknown[key] = None
         if unknown:
-            before.update(zip(unknown, self._read(unknown), strict=True))
+            before.update(zip(unknown, self._read(list(unknown)), strict=True))
 
     def preload(self, keys: Sequence[bytes], values: Sequence[T]) -> None:
         """Caches the stored `values` of `keys`, which the caller has already read.
@@ -53,7 +56,8 @@ class Overlay(Generic[T]):
 
     def commit(self) -> None:
         """Keeps the changes since `begin`."""
-        self._changes.update(self._since_savepoint or {})
+        if self._since_savepoint:
+            self._changes.update(self._since_savepoint)
         self._since_savepoint = None
 
     def rollback(self) -> None:

@@ -348,7 +348,8 @@ class Intents(StagedTable[Intent]):
         A token counts if it belongs to `lock` and is lower than `token`. As in release 0.2.0,
         only each transaction's last token for `lock` is checked.
         """
-        return any(tokens[-1] < token for tokens in self._fenced.get(lock, {}).values())
+        fenced = self._fenced.get(lock)
+        return fenced is not None and any(tokens[-1] < token for tokens in fenced.values())
 
     def has_other_token(self, lock: bytes, token: int) -> bool:
         """Whether a prepared transaction is fenced by `lock` with a token other than `token`.
@@ -357,8 +358,8 @@ class Intents(StagedTable[Intent]):
         is older, the transaction must write first. If its token is newer, the transaction may
         already have committed.
         """
-        return any(
-            other != token for tokens in self._fenced.get(lock, {}).values() for other in tokens
+        return lock in self._fenced and any(
+            other != token for tokens in self._fenced[lock].values() for other in tokens
         )
 
     def find_conflict(self, claims: KeyClaims, own_id: bytes = b"") -> bytes | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from struct import Struct
 from typing import Final
 
@@ -20,16 +20,28 @@ _ROW: Final = Struct(f"<{CLIENT_ID_BYTES}sQQQ?")
 _ROW_BYTES: Final = _ROW.size
 
 
-@dataclass(slots=True)
+@dataclass(init=False, slots=True)  # as in cluster.raft.messages
 class Session:
     """What a partition remembers of one client, apart from the results themselves."""
 
-    lowest: int = 1
-    last_index: int = 0
-    kept: list[int] = field(default_factory=list)
+    lowest: int
+    last_index: int
+    kept: list[int]
     """The sequence numbers with a stored result, in the order in which they were applied."""
-    large: tuple[int, ...] = ()
+    large: tuple[int, ...]
     """The sequence numbers in `kept` whose results are large."""
+
+    def __init__(
+        self,
+        lowest: int = 1,
+        last_index: int = 0,
+        kept: list[int] | None = None,
+        large: tuple[int, ...] = (),
+    ) -> None:
+        self.lowest = lowest
+        self.last_index = last_index
+        self.kept = [] if kept is None else kept
+        self.large = large
 
     def copy(self) -> Session:
         """Returns a copy that later changes do not affect."""
