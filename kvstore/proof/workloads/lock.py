@@ -1,10 +1,9 @@
 """A workload that checks that a fenced read-modify-write never overwrites another client's write.
 
-A lock holder first writes with its fencing token, which shuts out all earlier holders. It then
-reads the guarded key and writes it. This second write must succeed only if nobody has written
-the key since the read, so the history records it as a compare-and-set (`cas`). Some holders
-lose the lock before the second write, which must then be refused if a later holder has already
-written.
+Acquiring a lock shuts all earlier holders out of the lock's partition. The holder reads a guarded
+key there, and writes it. This write must succeed only if nobody has written the key since the read,
+so the history records it as a compare-and-set (`cas`). Some holders lose the lock before the write,
+which must then be refused if the lock has had a later holder.
 """
 
 from __future__ import annotations
@@ -34,7 +33,6 @@ class LockWorkload(Workload):
         name = self.draw_object(random)
         async with session.client.lock(name, ttl=_TTL_S, timeout_s=_TIMEOUT_S) as lock:
             fence = lock.fence
-            await session.client.put(name + b"/holder", session.new_value(), fence=fence)
             read, draw = await session.get(name + b"/guarded"), random.random()
             if draw < 0.4:
                 await lock.release()
