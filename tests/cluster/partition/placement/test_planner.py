@@ -142,6 +142,15 @@ def test_nothing_moves_to_a_node_that_is_silent_unknown_or_out_of_space() -> Non
     assert loads(cluster)[newcomer] == 9
 
 
+def test_a_drain_waits_while_no_other_node_has_space_for_a_partition() -> None:
+    cluster = settled(elastic(4))
+    leaving, *others = cluster.map.members
+    cluster.free_bytes.update(dict.fromkeys(others, SETTINGS.reserve_bytes + MIB - 1))
+    cluster.drain(leaving)
+    assert "no other node has space" in cluster.converge().waiting[leaving]
+    assert cluster.moves == []
+
+
 def with_a_move() -> tuple[ElasticCluster, ReplicaId]:
     """A cluster whose only partition has begun a move, and the node to which it moves."""
     cluster = settled(elastic(6, 1))
