@@ -287,6 +287,9 @@ class KeyExpirer(HostPart):
             is_expiring = leader_term.last_of_tick > replica.core.applied
             if is_expiring or replica.is_paused or replica.snapshot_pauses:
                 continue
+            is_recent = clock_ms - state.clock_ms < CLOCK_BEHIND_MS_MAX // 2
+            if is_recent and not state.expiries.may_be_due(clock_ms):
+                continue
             if not may_propose or not self._admission.may_commit(replica):
                 continue
             due = state.expiries.due(clock_ms, budget) if budget else []
@@ -297,7 +300,7 @@ class KeyExpirer(HostPart):
                 with contextlib.suppress(ProposalRefused):
                     leader_term.last_of_tick = self._propose_expiry(replica, due, clock_ms)
                 logs_clock = logs_clock or is_behind
-            elif clock_ms - state.clock_ms >= CLOCK_BEHIND_MS_MAX // 2:
+            elif not is_recent:
                 early.append(replica)
             if due:
                 self._late_ms = max(self._late_ms, clock_ms - due[0][1])

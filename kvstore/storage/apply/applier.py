@@ -148,6 +148,7 @@ def _apply(
                 history = HistoryChanges(state.history, batch)
             path = SimpleWrites(batch, state, part.engine_keys, headers.young)
         else:
+            state.expiries.refresh(state.clock_ms, state.applied_index)
             history = HistoryChanges(state.history, batch)
             path = PartitionChanges(state, history)
         results.append(_apply_entries(part, path, history, ROUND_WORK_BYTES - work_bytes, until_s))

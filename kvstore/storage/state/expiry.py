@@ -34,6 +34,7 @@ from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 
 NEVER_MS: Final = 1 << 63
 _EXPIRY: Final = Struct(">Q")
+_REFRESH_ENTRIES: Final = 256
 _PAGE_BYTES: Final = 1 << 20
 
 
@@ -54,6 +55,8 @@ class ExpiryIndex:
         self._end = keyspace_end(group, generation, Keyspace.EXPIRY)
         self._next_ms: int | None = None
         """A lower bound on the next expiry time; None if not known."""
+        self._refresh_from = 0
+        """The applied index from which `refresh` may read the engine again."""
 
     @property
     def is_empty(self) -> bool:
@@ -67,6 +70,16 @@ class ExpiryIndex:
         if self._next_ms is None:
             self._next_ms = self._first_ms()
         return self._next_ms <= clock_ms
+
+    def refresh(self, clock_ms: int, applied_index: int) -> None:
+        """Makes `may_be_due` false again once the keys that were due are gone.
+
+        On a leader, `due` does that. This reads the engine at most once in _REFRESH_ENTRIES.
+        """
+        is_due = self._next_ms is not None and self._next_ms <= clock_ms
+        if is_due and applied_index >= self._refresh_from and not self._engine.is_disk_slow:
+            self._refresh_from = applied_index + _REFRESH_ENTRIES
+            self._next_ms = self._first_ms()
 
     def record(self, expiry_ms: int) -> None:
         """Updates the cached earliest expiry time with one that was just written to the engine."""

@@ -1,5 +1,6 @@
 """A lone thread sends the reads and the commit of a small transaction over its own socket."""
 
+import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock
 
@@ -7,6 +8,7 @@ import pytest
 
 from kvstore import Client, NotANumber
 from kvstore.client.sync import handover
+from kvstore.client.txn.two_phase import TwoPhaseCommit
 from kvstore.cluster.levels import LEVEL
 from tests.client.sync.test_blocking_calls import lost, unanswered, wire  # noqa: F401 - a fixture
 
@@ -57,6 +59,16 @@ def test_a_rejected_commit_raises_its_error(kv):
     kv.put("{t}a", "text")
     with pytest.raises(NotANumber):
         kv.run(lambda txn: (txn.get("{t}b"), txn.increment("{t}a")))
+
+
+def test_a_commit_across_partitions_continues_on_the_event_loop(kv, monkeypatch):
+    async def commit(_self, **_options):
+        loops.append(asyncio.get_running_loop())
+
+    loops = []
+    monkeypatch.setattr(TwoPhaseCommit, "commit", commit)
+    kv.run(lambda txn: [txn.put(f"key/{number}", "1") for number in range(8)])
+    assert loops == [kv._background._loop]
 
 
 def test_other_threads_can_read_in_the_transaction(kv):
