@@ -305,9 +305,8 @@ class ApplyQueue:
         for offset, (replica, entries) in enumerate(work[: len(results)]):
             replica_results = results[offset]
             self.entries_applied += len(replica_results)
-            if replica.proposed:
-                for position, result in enumerate(replica_results):
-                    replica.settle_applied(entries[position], result)
+            for position, result in enumerate(replica_results):
+                replica.settle_applied(entries[position], result)
             self._remove_applied(replica, len(replica_results))
 
     def _wait_for_disk(self, group: GroupId, reads: ColdReads) -> None:
