@@ -12,6 +12,7 @@ from kvstore.cluster import scrub
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, group_of
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.messages import Entry
+from kvstore.codec.peer.host_messages import ROW_LENGTH
 from kvstore.proof.simulation.checkers import Violation, all_checkers, states
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.fingerprint import fingerprint
@@ -21,11 +22,14 @@ from kvstore.proof.simulation.runtime.engine import SilentDamage
 from kvstore.proof.simulation.runtime.trace import RunFailure
 from kvstore.replica.host import Host
 from kvstore.replica.proposer import Proposer
+from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.replica.scrub import scrub_rounds
 from tests.replica.world import World
 from tests.simulation.seeds import Fits, first_failure, has_three_replicas, reports
+
+STALE_READS = "what clients saw", "levels of reads", "reads see all commits"
 
 
 def failure_of(profile: str, fits: Fits = has_three_replicas) -> RunFailure:
@@ -49,7 +53,26 @@ def test_reads_served_without_confirming_leadership_are_found(
         host._scheduler.mark_dirty(replica)
 
     monkeypatch.setattr(Host, "read", read)
-    assert failure_of("pauses").invariant in ("what clients saw", "levels of reads")
+    assert failure_of("pauses").invariant in STALE_READS
+
+
+def test_one_partition_that_skips_a_shared_leadership_check_is_found(monkeypatch) -> None:
+    begin = LeadershipChecks.begin
+
+    def skip_the_second(checks, replica):
+        begin(checks, replica)
+        for request in checks._unsent.values():
+            if request.numbers[ROW_LENGTH::ROW_LENGTH] == [replica.group]:
+                _group, term, read_round, _commit = request.numbers[ROW_LENGTH:]
+                replica.core.on_confirmed(request.to, term, read_round)
+
+    def shares_checks(run):
+        return has_three_replicas(run) and all(
+            each.partitions >= 8 and not each.lease_reads for each in run.config.settings.values()
+        )
+
+    monkeypatch.setattr(LeadershipChecks, "begin", skip_the_second)
+    assert failure_of("pauses", shares_checks).invariant in STALE_READS
 
 
 def test_acknowledging_a_write_whose_log_entry_was_overwritten_is_found(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvstore.proof.simulation.clients.stale_leader import check_reads_at
 from kvstore.proof.simulation.faults.context import (
     FaultContext,
     Undo,
@@ -124,6 +125,10 @@ def sleeping_leader(context: FaultContext) -> Undo | None:
 
     def wake() -> None:
         node.resume()
+        for client in context.clients[:1]:
+            if client.loop is not None and not node.settings.lease_reads:
+                address = node.settings.advertised_address
+                client.loop.spawn(check_reads_at(context.cluster, client, address))
         delay_s = node.settings.election_timeout_ms_min / 1000
         context.cluster.kernel.schedule_after(delay_s * context.random.uniform(0.2, 1.5), heal)
 
