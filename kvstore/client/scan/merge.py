@@ -14,7 +14,9 @@ from typing import Any, Final
 from kvstore.client.scan.scan_part import PartitionScan
 
 MERGED_ROWS_MAX: Final = 4096
-"""About the most rows that are sorted at once, which blocks the event loop for a millisecond."""
+DEPTH_MIN: Final = 64
+"""At most MERGED_ROWS_MAX rows are sorted at once, or this many of each partition if that is more.
+With fewer, taking the rows would cost more than sorting them."""
 _key_of: Final = itemgetter(0)
 
 Row = tuple[bytes, bytes]
@@ -39,7 +41,7 @@ class RowMerger:
     def __init__(self, parts: list[PartitionScan], reverse: bool) -> None:
         self._parts = parts
         self._reverse = reverse
-        self._depth = MERGED_ROWS_MAX // (len(parts) + 1) + 1
+        self._depth = max(DEPTH_MIN, MERGED_ROWS_MAX // (len(parts) + 1))
         self._changed = list(range(len(parts)))
         """The positions in `_parts` of the partitions that `_heads` and `_stops` do not cover."""
         self._heads: list[tuple[Any, int]] = []

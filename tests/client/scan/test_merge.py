@@ -31,13 +31,13 @@ def test_rows_are_merged_in_order_and_in_bounded_steps(partitions, reverse, rows
         parts = [Partition(sorted(keys, reverse=reverse), size) for keys, size in partitions]
         merger, found = merge.RowMerger(parts, reverse), []
         while rows := await merger.next_rows():
-            assert len(rows) <= rows_max + len(parts)
+            assert len(rows) <= max(rows_max, len(parts))
             found += rows
         return found
 
     expected = sorted([(key, key * 2) for keys, _ in partitions for key in keys], reverse=reverse)
     with (
-        patch.object(merge, "MERGED_ROWS_MAX", rows_max),
+        patch.multiple(merge, MERGED_ROWS_MAX=rows_max, DEPTH_MIN=1),
         closing(asyncio.new_event_loop()) as loop,
     ):
         assert loop.run_until_complete(merged()) == expected
