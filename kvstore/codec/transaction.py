@@ -432,10 +432,12 @@ def retry_reason(kind: int, extra: bytes) -> ChangeStatus | None:
     return _RETRY_STATUSES.get(extra[:1])
 
 
+_BRANCHES: Final = {int(each): each for each in Branch}
+
+
 def decode_branch_result(data: bytes) -> BranchResult:
     """Decodes the result of a transaction. Raises CodecError."""
-    try:
-        branch, position = _RESULT.unpack_from(data)
-        return BranchResult(Branch(branch), position, data[_RESULT.size :])
-    except (error, ValueError) as problem:
-        raise CodecError(f"a result of {len(data)} bytes is malformed: {problem}") from problem
+    if len(data) < _RESULT.size or data[0] not in _BRANCHES:
+        raise CodecError(f"a result of {len(data)} bytes is malformed")
+    branch, position = _RESULT.unpack_from(data)
+    return BranchResult(_BRANCHES[branch], position, data[_RESULT.size :])

@@ -9,6 +9,7 @@ from inspect import isawaitable
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+from kvstore.client.interrupts import is_interrupt
 from kvstore.client.txn.calling_thread import CallingThread
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
 from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
@@ -137,19 +138,25 @@ class TxnAttempts(Generic[V]):
             self._give_up_if_crowded_out()  # a commit that times out has an unknown outcome
         try:
             await self._last.commit_attempt(in_order=self._retries.is_ordered)
-        except REJECTION_ERRORS as refused:
-            if not self._last.has_sent_writes or not await self.should_retry(refused):
+        except KVStoreError as problem:
+            # A signal handler's error says nothing about this commit, which may have succeeded.
+            if is_interrupt(problem) or not await self._should_commit_again(problem):
                 raise
             return False
-        except TransactionConflict as conflict:
-            await self._back_off(conflict)
-            return False
-        except Unavailable as timeout:
-            self._give_up_if_crowded_out(timeout)
-            self._note_conflicts(timeout)
-            raise
         self.close()
         return True
+
+    async def _should_commit_again(self, problem: KVStoreError) -> bool:
+        """Returns whether another attempt should follow the commit that raised `problem`."""
+        if isinstance(problem, REJECTION_ERRORS):
+            return self._last.has_sent_writes and await self.should_retry(problem)
+        if isinstance(problem, TransactionConflict):
+            await self._back_off(problem)
+            return True
+        if isinstance(problem, Unavailable):
+            self._give_up_if_crowded_out(problem)
+            self._note_conflicts(problem)
+        return False
 
     async def should_retry(self, problem: Exception) -> bool:
         """Ends the attempt that raised `problem`, and returns whether to retry.

@@ -16,7 +16,15 @@ from typing import Any
 
 import pytest
 
-from kvstore import AsyncClient, Client, Codec, ScanExpired, SyncLock
+from kvstore import (
+    AsyncClient,
+    Client,
+    Codec,
+    ConditionFailed,
+    ScanExpired,
+    SyncLock,
+    TransactionConflict,
+)
 from kvstore.client.sync import background as background_module
 from kvstore.client.sync import handover
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
@@ -267,3 +275,23 @@ def test_an_interrupted_handover_of_changes_loses_none(kv: Client, call: Any) ->
         while len(taken) < len(revisions):
             taken.append(call_with_timeout(partial(next, changes)))
         assert [each.revision for each in taken] == revisions
+
+
+@pytest.mark.parametrize("kind", [ConditionFailed, TransactionConflict])
+def test_a_kvstore_error_of_a_signal_handler_repeats_no_update(kv, monkeypatch, kind):
+    def handler(_number, _frame):
+        raise kind("of another call")
+
+    def interrupt(_result):
+        monkeypatch.undo()
+        signal.raise_signal(signal.SIGUSR1)
+
+    kv.put("counter", "0")
+    monkeypatch.setattr("kvstore.client.txn.state.decode_branch_result", interrupt)
+    before = signal.signal(signal.SIGUSR1, handler)
+    try:
+        with pytest.raises(kind, match="of another call"):
+            kv.update("counter", lambda old: old + b"+")
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert kv.get("counter") == b"0+"
