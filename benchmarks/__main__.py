@@ -18,6 +18,7 @@ BENCHMARKS: Final = {
     "fairness": ("fairness", "the effect of greedy clients on others"),
     "faults": ("faults.run", "kvstore and etcd with a bad node, a blocked route or thin links"),
     "history": ("client.history", "`kvstore history` and `get --at` on a day of increments"),
+    "http": ("http_gateway", "the HTTP gateway beside that of etcd, and its CPU time"),
     "large": ("large.run", "rates, memory, a join, a restart and scans with many keys"),
     "lifecycle": ("large.lifecycle", "10 GB on each node: overwrite, rebuild, restore and delete"),
     "mirror": ("mirror", "the lag of a distant mirror, the cost of its marks, and a switchover"),
