@@ -143,8 +143,8 @@ chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they 
 		tests/chaos/test_hundred_nodes.py tests/simulation/test_snapshot_cuts.py \
 		tests/datatools tests/outages -m chaos -s
 
-chaos-proxies: $(READY_DEV) ## Inject faults under clients in Python, Node.js and Go, directly and behind nginx and HAProxy (10 minutes)
-	$(BIN)/python -m pytest tests/proxies -m chaos -s
+chaos-proxies: $(READY_DEV) ## Inject faults under clients in Python, Node.js and Go, directly and behind nginx, HAProxy and the HTTP gateway (15 minutes)
+	$(BIN)/python -m pytest tests/proxies tests/http -m chaos -s
 
 chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (15 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \

@@ -38,7 +38,8 @@ _ON_KEY: Final[dict[str, Handler]] = {
 }
 _ROUTES_HINT: Final = (
     "there is no such route: use /v1/kv/KEY, /v1/key?key=KEY, /v1/kv?prefix=PREFIX,"
-    " /v1/watch?prefix=PREFIX or /v1/txn; /openapi.json describes them"
+    " /v1/watch?prefix=PREFIX or /v1/txn; /openapi.json describes them. Health probes and metrics"
+    " are at --metrics-listen"
 )
 
 
@@ -109,6 +110,8 @@ class Application:
             raise Refusal(404, _ROUTES_HINT)
         _check_method(exchange, route)
         _check_nothing_is_ignored(exchange, is_on_key=route is _ON_KEY)
+        if exchange.declared_bytes != 0 and exchange.method not in ("PUT", "POST"):
+            await _check_body_is_empty(exchange)
         login = await self.logins.acquire(exchange.headers.get("authorization"))
         try:
             return await route[exchange.method](exchange, login)
@@ -125,10 +128,16 @@ def _check_method(exchange: Exchange, methods: Collection[str]) -> None:
         raise Refusal(405, f"this route takes {allowed}, not {exchange.method}", allow=allowed)
 
 
+async def _check_body_is_empty(exchange: Exchange) -> None:
+    try:
+        await exchange.body(0, "the body")
+    except Refusal:
+        advice = "put parameters into the URL"
+        raise InvalidArgument(f"{exchange.method} takes no body: {advice}") from None
+
+
 def _check_nothing_is_ignored(exchange: Exchange, *, is_on_key: bool) -> None:
-    """Refuses a body or a header that would change the meaning of the request, if it were used."""
-    if exchange.declared_bytes and exchange.method not in ("PUT", "POST"):
-        raise InvalidArgument(f"{exchange.method} takes no body: put parameters into the URL")
+    """Refuses a header that would change the meaning of the request, if it were used."""
     for name, value in exchange.headers.items():
         if name in ("if-match", "if-none-match"):
             if not is_on_key:
@@ -138,6 +147,8 @@ def _check_nothing_is_ignored(exchange: Exchange, *, is_on_key: bool) -> None:
             is_for_caches = name in ("if-modified-since", "if-range")
             if not is_for_caches or exchange.method not in ("GET", "HEAD"):
                 raise InvalidArgument(f"{name} is not supported: use If-Match or If-None-Match")
+        elif name == "idempotency-key" and exchange.method not in ("GET", "HEAD"):
+            raise InvalidArgument(f"{name} is not supported: use If-Match to write at most once")
         elif name in ("content-range", "content-encoding", "transfer-encoding"):
             if value.lower() in ("identity", "chunked"):
                 continue

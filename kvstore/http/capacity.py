@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Final
 
 from kvstore import ResourceExhausted
 from kvstore.http import limits
+from kvstore.http.backlog import Backlogs
+
+_SPARES: Final = 32
+_SPARE_AFTER_S: Final = 0.1
 
 
 class Quota:
     """A weighted semaphore that serves in order of arrival. `async with` takes one unit."""
 
-    def __init__(self, size: int, what: str, timeout_s: float | None) -> None:
+    def __init__(self, size: int, what: str, timeout_s: float) -> None:
         """`what` names the limited work in the error that ends a wait of `timeout_s`."""
         self.used = 0
         self.waiting = 0
@@ -35,14 +41,14 @@ class Quota:
         self.used += amount
         return True
 
-    async def acquire(self, amount: int) -> None:
-        """Takes `amount`. Raises ResourceExhausted after the timeout."""
+    async def acquire(self, amount: int, timeout_s: float | None = None) -> None:
+        """Takes `amount`. Raises ResourceExhausted after `timeout_s`, or the quota's timeout."""
         if self.try_acquire(amount):
             return
         self.waiting += 1
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._timeout_s), self._queue:
+                async with asyncio.timeout(timeout_s or self._timeout_s), self._queue:
                     while not self._fits(amount):
                         self._freed.clear()
                         await self._freed.wait()
@@ -65,17 +71,52 @@ class Quota:
         return not self.used or self.used + amount <= self._size
 
 
+class ReadQuota:
+    """Limits the number of reads or scans, whose sizes are not known in advance.
+
+    Requests for an unavailable partition may use up the shared turns, so partitions have a spare.
+    """
+
+    def __init__(self, size: int, what: str, timeout_s: float) -> None:
+        self._shared = Quota(size, what, timeout_s)
+        self._spares = [Quota(1, what, timeout_s) for _ in range(_SPARES)]
+
+    @asynccontextmanager
+    async def turn(self, partition: int | None) -> AsyncIterator[None]:
+        """Holds a turn to read from `partition`, or from all partitions if it is None."""
+        quota = self._shared
+        try:
+            await quota.acquire(1, None if partition is None else _SPARE_AFTER_S)
+        except ResourceExhausted:
+            if partition is None:
+                raise
+            quota = self._spares[partition % _SPARES]
+            await quota.acquire(1)
+        try:
+            yield
+        finally:
+            quota.release(1)
+
+
 class Capacity:
-    """The quotas of one gateway. Reads and scans are counted, because their size is not known."""
+    """The quotas of one gateway."""
 
     def __init__(self, timeout_s: float, connections_max: int) -> None:
-        self.bodies = Quota(limits.BODIES_BYTES_MAX, "large transfers", timeout_s)
-        self.reads = Quota(limits.READS_MAX, "reads", timeout_s)
-        self.scans = Quota(limits.SCANS_MAX, "listings", timeout_s)
-        self.large_loads = Quota(limits.LARGE_LOADS_MAX, "large watches", None)
+        self._medium_bodies = Quota(limits.MEDIUM_BODIES_BYTES_MAX, "transfers", timeout_s)
+        self._large_bodies = Quota(limits.LARGE_BODIES_BYTES_MAX, "large transfers", timeout_s)
+        self.reads = ReadQuota(limits.READS_MAX, "reads", timeout_s)
+        self.scans = ReadQuota(limits.SCANS_MAX, "listings", timeout_s)
+        self.loads = Quota(limits.LOADS_MAX, "loads of watches", timeout_s)
+        self.large_loads = Quota(limits.LARGE_LOADS_MAX, "large loads of watches", timeout_s)
         self.watches = Quota(connections_max // 2, "watches", 0)
+        self.backlogs = Backlogs(limits.UNSENT_CHANGES_BYTES_MAX)
+
+    def bodies(self, size: int) -> Quota:
+        """Returns the quota for a body of `size` bytes. Slow large bodies delay no smaller ones."""
+        return self._medium_bodies if size <= limits.MEDIUM_BYTES else self._large_bodies
 
     @property
     def is_contended(self) -> bool:
-        """Whether a request waits for memory that a slow client may be holding."""
-        return bool(self.bodies.waiting or self.large_loads.waiting)
+        """Whether the gateway needs memory that a stalled client may be holding."""
+        quotas = self._medium_bodies, self._large_bodies, self.loads, self.large_loads
+        return any(quota.waiting for quota in quotas)

@@ -9,6 +9,7 @@ from http import HTTPStatus
 from typing import Final
 
 import httptools
+from starlette.types import Message, Receive, Scope, Send
 from uvicorn import Config
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
@@ -16,6 +17,7 @@ from uvicorn.server import ServerState
 from kvstore.http import limits
 from kvstore.http.app import OVER_LIMIT
 from kvstore.http.responses import Refusal, problem_response
+from kvstore.http.watch import WATCH_PATH
 
 _SLICE_BYTES: Final = 8 << 10
 """The parser gets this much at a time, because it has no limit of its own on headers."""
@@ -102,11 +104,25 @@ class Connection(HttpToolsProtocol):
     def on_headers_complete(self) -> None:
         """Starts to serve the request."""
         self._check_head()
+        if b"#" in self.url:  # the parser would drop the rest
+            raise Refusal(400, "the URL has a fragment: write # as %23")
         if not self.parser.should_upgrade():
+            if self.parser.get_http_version() == "1.0":
+                self.app = self._serve_without_chunks
             super().on_headers_complete()
             self._head_bytes = 0
             if OVER_LIMIT in self.app_state:
                 self.cycle.keep_alive = False
+
+    async def _serve_without_chunks(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serves HTTP/1.0, in which the end of the connection ends a stream."""
+
+        async def send_as_is(message: Message) -> None:
+            self.cycle.expected_content_length = len(message.get("body", b""))
+            await send(message)
+
+        self.app, self.cycle.chunked_encoding = self.config.loaded_app, False
+        await self.app(scope, receive, send_as_is)
 
     def on_body(self, body: bytes) -> None:
         """Takes a part of the body. The rest of a refused request does not count as progress."""
@@ -122,14 +138,24 @@ class Connection(HttpToolsProtocol):
             super().on_message_complete()
             self._is_receiving, self._head_bytes, self._stalled_s = False, 0, 0.0
 
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Returns whether to still respond to a client that has closed its half, as `nc` does."""
+        if not self._is_serving or self._is_receiving or self.scheme == "https":
+            return False
+        self._end_after_response()
+        return self.scope["raw_path"] != WATCH_PATH
+
     def resume_writing(self) -> None:
         """Records that the client has read a part of the response."""
         super().resume_writing()
         self._stalled_s = 0.0
 
-    def drop_if_stalled(self, passed_s: float, *, lacks_memory: bool, is_full: bool) -> bool:
+    def drop_if_stalled(self, passed_s: float, *, hurry_serving: bool, hurry_others: bool) -> bool:
         """Counts `passed_s` against a client for which the gateway is waiting. Closes the
-        connection at its timeout, and returns whether that has cut a request short."""
+        connection at its timeout, and returns whether that has cut a request short.
+
+        The flags select the short timeout, for connections with and without a running request.
+        """
         is_idle = not (self._is_receiving or self._is_serving)
         if self.flow.write_paused or self.transport.is_closing():
             timeout_s = limits.READER_TIMEOUT_S
@@ -140,7 +166,7 @@ class Connection(HttpToolsProtocol):
         else:
             self._stalled_s = 0.0
             return False
-        if is_full or (lacks_memory and self._is_serving):
+        if hurry_serving if self._is_serving else hurry_others:
             timeout_s = limits.CONTENDED_TIMEOUT_S
         self._stalled_s += passed_s
         if self._stalled_s <= timeout_s:

@@ -36,8 +36,8 @@ class Exchange:
         self.capacity = capacity
         self.status = 0
         """The status of the response, once it has begun."""
-        self.is_writing = False
-        """Whether a `write` is running, or was cancelled."""
+        self.is_inside_event = False
+        """Whether a watch is in the middle of sending events."""
         self.declared_bytes: int | None = int(self.headers.get("content-length", 0))
         """The size of the request's body, or None if it comes in chunks."""
         if "transfer-encoding" in self.headers:
@@ -78,45 +78,43 @@ class Exchange:
         if size > bytes_max:
             raise Refusal(413, f"{what} may have at most {bytes_max} bytes")
         if size > SMALL_BYTES and not self._held_bytes:
-            if self.capacity.bodies.waiting >= WAITING_UPLOADS_MAX:
-                raise self.capacity.bodies.busy_error()
-            await self.hold(self.declared_bytes or bytes_max)
+            quota = self.capacity.bodies(needed := self.declared_bytes or bytes_max)
+            if quota.waiting >= WAITING_UPLOADS_MAX:
+                raise quota.busy_error()
+            await self._hold(needed)
 
     async def wait_for_disconnect(self) -> None:
         """Returns when the client has gone."""
         while (await self._receive())["type"] != "http.disconnect":
             pass
 
-    async def hold(self, size: int) -> None:
-        """Waits until this request may hold a body of `size` bytes, instead of its last one."""
-        self.release()
-        if size > SMALL_BYTES:
-            await self.capacity.bodies.acquire(size)
-            self._held_bytes = size
+    async def _hold(self, size: int) -> None:
+        await self.capacity.bodies(size).acquire(size)
+        self._held_bytes = size
 
-    def try_hold(self, size: int) -> bool:
-        """Returns whether this request may hold a body of `size` bytes without waiting."""
+    def _try_hold(self, size: int) -> bool:
+        """Holds `size` bytes if that needs no waiting. Otherwise holds none, and returns False."""
         if size <= max(SMALL_BYTES, self._held_bytes):
             return True
-        if not self.capacity.bodies.try_acquire(size - self._held_bytes):
-            return False
-        self._held_bytes = size
-        return True
+        self.release()
+        if self.capacity.bodies(size).try_acquire(size):
+            self._held_bytes = size
+        return self._held_bytes == size
 
     def release(self) -> None:
         """Releases the memory that this request holds."""
         if self._held_bytes:
-            self.capacity.bodies.release(self._held_bytes)
+            self.capacity.bodies(self._held_bytes).release(self._held_bytes)
             self._held_bytes = 0
 
     async def within_memory(self, read: Callable[[], Awaitable[Response]]) -> Response:
         """Returns the response of `read`. If memory is short, drops it, waits, and reads again."""
         while True:
             response = await read()
-            if self.try_hold(size := len(response.body)):
+            if self._try_hold(size := len(response.body)):
                 return response
             del response
-            await self.hold(size + size // 4)  # the response may grow meanwhile
+            await self._hold(size + size // 4)  # the response may grow meanwhile
 
     async def respond(self, response: Response) -> None:
         """Sends a whole response."""
@@ -146,11 +144,9 @@ class Exchange:
 
     async def write(self, data: bytes | memoryview) -> None:
         """Sends a part of the response's body, no faster than the client reads."""
-        self.is_writing = True
         for start in range(0, len(data), PIECE_BYTES):
             piece = data[start : start + PIECE_BYTES]
             await self._send({"type": "http.response.body", "body": piece, "more_body": True})
-        self.is_writing = False
 
     async def end(self, data: bytes | memoryview) -> None:
         """Sends the last part of the response's body."""

@@ -8,6 +8,7 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from kvstore import ConditionFailed, InvalidArgument
+from kvstore.codec.routing import partition_for
 from kvstore.http.etags import ANY, parse_etags
 from kvstore.http.exchange import Exchange, percent_decoded
 from kvstore.http.logins import Login
@@ -24,13 +25,13 @@ async def get_key(exchange: Exchange, login: Login) -> Response:
     required, excluded = _conditions(exchange)
 
     async def read() -> Response:
-        async with exchange.capacity.reads:
+        async with exchange.capacity.reads.turn(partition_for(key, login.partitions)):
             record = await login.client.get_record(key)
         if record is None:
             raise Refusal(404, "the key does not exist")
         etag = login.etags.format(record.mod_revision)
         if required and ANY not in required and etag not in required:
-            raise ConditionFailed("the condition does not hold: the key has another ETag")
+            raise _condition_failed(exists=True)
         if ANY in excluded or etag in excluded:
             return Response(None, 304, {"etag": etag})
         return Response(record.value, 200, {"etag": etag}, "application/octet-stream")
@@ -50,7 +51,10 @@ async def put_key(exchange: Exchange, login: Login) -> Response:
         # `kvstore configure` may have raised the limit.
         login.value_bytes_max = (await login.client.cluster_map()).settings.value_bytes_max
     value = await exchange.body(login.value_bytes_max, "a value in this cluster")
-    revision = await login.client.put(key, value, **options)
+    try:
+        revision = await login.client.put(key, value, **options)
+    except ConditionFailed as problem:
+        raise _condition_failed(exists=problem.revision > 0) from None
     return Response(None, 204, {"etag": login.etags.format(revision)})
 
 
@@ -59,9 +63,18 @@ async def delete_key(exchange: Exchange, login: Login) -> Response:
     key, _ = _key_and_parameters(exchange)
     options = _write_condition(exchange, login)
     must_exist = options.pop("if_exists", False)
-    if not await login.client.delete(key, **options) and must_exist:
-        raise ConditionFailed("the condition does not hold: the key does not exist")
+    try:
+        existed = await login.client.delete(key, **options)
+    except ConditionFailed as problem:
+        raise _condition_failed(exists=problem.revision > 0) from None
+    if must_exist and not existed:
+        raise _condition_failed(exists=False)
     return Response(None, 204)
+
+
+def _condition_failed(*, exists: bool) -> ConditionFailed:
+    state = "read the key for its current ETag" if exists else "the key does not exist"
+    return ConditionFailed(f"the condition does not hold: {state}")
 
 
 def _key_and_parameters(exchange: Exchange, *known: str) -> tuple[bytes, dict[str, bytes]]:

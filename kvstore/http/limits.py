@@ -14,18 +14,23 @@ PAGE_KEYS_DEFAULT: Final = 100
 PAGE_KEYS_MAX: Final = 1000
 PAGE_BYTES_MAX: Final = 1 << 20
 TOKENS_MAX: Final = 128
+UNSENT_CHANGES_BYTES_MAX: Final = 48 << 20
 
 # Work in progress. Further requests wait for their turn.
 SMALL_BYTES: Final = 16 << 10
 """Bodies up to this size never wait for memory."""
-BODIES_BYTES_MAX: Final = 32 << 20
+MEDIUM_BYTES: Final = 128 << 10
+MEDIUM_BODIES_BYTES_MAX: Final = 8 << 20
+LARGE_BODIES_BYTES_MAX: Final = 32 << 20
 WAITING_UPLOADS_MAX: Final = 256
 """Each waiting upload holds the part of its body that arrived with its headers."""
 READS_MAX: Final = 32
 SCANS_MAX: Final = 3
-LARGE_LOADS_MAX: Final = 2
-"""How many watches may be sending more than `SMALL_LOAD_BYTES` of present keys."""
-SMALL_LOAD_BYTES: Final = 64 << 10
+LOADS_MAX: Final = 24
+"""How many watches may be sending their present keys, unless these are small or large."""
+LARGE_LOADS_MAX: Final = 3
+LARGE_LOAD_BYTES: Final = 1 << 20
+LARGE_LOAD_KEYS: Final = 2000
 LOGINS_MAX: Final = 32
 
 # How long the gateway waits for a client.

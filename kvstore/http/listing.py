@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import aclosing
+from contextlib import AbstractAsyncContextManager, aclosing
 from typing import Any
 
 from starlette.responses import Response
 
 from kvstore import AsyncScan, InvalidArgument, Record
+from kvstore.codec.routing import partition_for
+from kvstore.codec.tags import routing_key
 from kvstore.codec.text import to_json
 from kvstore.http.exchange import Exchange
 from kvstore.http.limits import PAGE_BYTES_MAX, PAGE_KEYS_DEFAULT, PAGE_KEYS_MAX
@@ -31,10 +33,21 @@ async def list_keys(exchange: Exchange, login: Login) -> Response:
         return login.client.scan_records(**arguments)
 
     async def read() -> Response:
-        async with exchange.capacity.scans, aclosing(scan()) as entries:
+        async with (
+            scan_turn(exchange, login, parameters.get("prefix", b"")),
+            aclosing(scan()) as entries,
+        ):
             return Response(await _page(entries, limit, login), media_type="application/json")
 
     return await exchange.within_memory(read)
+
+
+def scan_turn(exchange: Exchange, login: Login, prefix: bytes) -> AbstractAsyncContextManager[None]:
+    """Returns a turn to scan `prefix`, which is in one partition if it has a hash tag."""
+    has_tag = routing_key(prefix) != prefix
+    return exchange.capacity.scans.turn(
+        partition_for(prefix, login.partitions) if has_tag else None
+    )
 
 
 def encode_item(key: bytes, value: bytes, etag: str) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvstore import (
@@ -34,15 +34,13 @@ _SEND_A_TOKEN: Final = "send `Authorization: Bearer TOKEN`, with a token of `kvs
 class Login:
     """The client that all requests with one token share. A client never changes its cluster."""
 
-    token: str | None
+    token: str | None = field(repr=False)
     client: AsyncClient
     etags: ETags
+    partitions: int
     value_bytes_max: int
     requests: int = 0
     is_being_checked: bool = False
-
-    def __repr__(self) -> str:
-        return f"<Login with {self.requests} requests>"  # keeps the token out of logs
 
 
 class Logins:
@@ -111,7 +109,7 @@ class Logins:
             raise type(problem)(str(problem))  # a shared exception would collect all tracebacks
 
     async def _attempt(self, token: str | None) -> KVStoreError | None:
-        kept_s = 0.0
+        is_refused = False
         try:
             if token is None:  # every other login may depend on this one, so it does not queue
                 await self._add(token)
@@ -119,12 +117,15 @@ class Logins:
                 async with self._turns:
                     await self._add(token)
         except Unauthenticated as problem:
-            kept_s = _REFUSAL_KEPT_S
+            is_refused = True
             return problem if token else Unauthenticated(f"a login is required: {_SEND_A_TOKEN}")
         except KVStoreError as problem:
             return problem
         finally:
-            asyncio.get_running_loop().call_later(kept_s, self._attempts.pop, token)
+            if is_refused:
+                asyncio.get_running_loop().call_later(_REFUSAL_KEPT_S, self._attempts.pop, token)
+            else:
+                del self._attempts[token]
         return None
 
     async def _add(self, token: str | None) -> None:
@@ -140,14 +141,14 @@ class Logins:
         except BaseException:
             await client.aclose()
             raise
-        etags = ETags.of_cluster(cluster.cluster_id)
-        self._logins[token] = Login(token, client, etags, cluster.settings.value_bytes_max)
+        etags, size = ETags.of_cluster(cluster.cluster_id), cluster.settings.value_bytes_max
+        self._logins[token] = Login(token, client, etags, len(cluster.partitions), size)
 
     def _make_room(self) -> None:
         if len(self._logins) < TOKENS_MAX:
             return
         for login in self._logins.values():
-            if not login.requests and login.token not in self._attempts:
+            if not login.requests:
                 self._drop(login)
                 return
         raise ResourceExhausted(f"{TOKENS_MAX} different tokens are in use here: try again later")

@@ -67,10 +67,11 @@ class HttpServer:
 
     def _tick(self, passed_s: float) -> None:
         self._state.default_headers = [(b"date", formatdate(usegmt=True).encode()), *COMMON_HEADERS]
-        is_full = len(self.connections) >= self._connections_max or not self.is_listening
-        lacks_memory = self.app.capacity.is_contended
+        is_full = len(self.connections) >= self._connections_max
+        serving = is_full or self.app.capacity.is_contended
+        others = is_full or not self.is_listening
         for connection in list(self.connections):
-            if connection.drop_if_stalled(passed_s, lacks_memory=lacks_memory, is_full=is_full):
+            if connection.drop_if_stalled(passed_s, hurry_serving=serving, hurry_others=others):
                 self.dropped_connections += 1
 
     async def _finish_requests(self) -> None:

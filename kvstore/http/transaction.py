@@ -9,6 +9,7 @@ from typing import Any
 from starlette.responses import Response
 
 from kvstore import Compare, ConditionFailed, Delete, InvalidArgument, Put
+from kvstore.codec.change import TTL_MS_MAX
 from kvstore.codec.text import from_json
 from kvstore.http.etags import ANY, ETags, parse_etags
 from kvstore.http.exchange import Exchange
@@ -60,13 +61,20 @@ def _items(document: Fields, name: str, *known: str) -> Iterator[tuple[str, byte
     for number, item in enumerate(items):
         place = f"{name}[{number}]"
         _check_fields(item, place, "key", *known)
-        yield place, from_json(item.pop("key", None), f"{place}.key"), item
+        yield place, _pop_bytes(item, place, "key"), item
+
+
+def _pop_bytes(fields: Fields, place: str, name: str) -> bytes:
+    if name not in fields:
+        raise ValueError(f'{place} lacks the field "{name}"')
+    return from_json(fields.pop(name), f"{place}.{name}")
 
 
 def _put(place: str, key: bytes, fields: Fields) -> Put:
-    if "ttl" in fields and type(fields["ttl"]) not in (int, float):
-        raise ValueError(f"{place}.ttl must be a number of seconds")
-    return Put(key, from_json(fields.get("value"), f"{place}.value"), ttl=fields.get("ttl"))
+    ttl, ttl_max = fields.get("ttl"), TTL_MS_MAX // 1000
+    if "ttl" in fields and not (type(ttl) in (int, float) and 0 < fields["ttl"] <= ttl_max):
+        raise ValueError(f"{place}.ttl must be a number of seconds above 0, and at most {ttl_max}")
+    return Put(key, _pop_bytes(fields, place, "value"), ttl=ttl)
 
 
 def _comparisons(place: str, key: bytes, fields: Fields, etags: ETags) -> list[Compare]:

@@ -6,17 +6,24 @@ Events have no ids, so a client that reconnects starts over with `reset`.
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack, aclosing, suppress
+import time
+from base64 import b64encode
+from codecs import iterdecode
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, aclosing, nullcontext, suppress
+from itertools import chain
 from typing import Final
 
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
-from kvstore import AsyncWatch, Change, ClientClosed, HistoryGone
+from kvstore import AsyncWatch, Change, ClientClosed, HistoryGone, ResourceExhausted
 from kvstore.codec.text import to_json
+from kvstore.http.backlog import CHANGE_OVERHEAD_BYTES, Backlog
+from kvstore.http.capacity import Quota
 from kvstore.http.exchange import Exchange
-from kvstore.http.limits import PAGE_KEYS_MAX, SMALL_BYTES, SMALL_LOAD_BYTES
-from kvstore.http.listing import encode_item
+from kvstore.http.limits import LARGE_LOAD_BYTES, LARGE_LOAD_KEYS, SMALL_BYTES
+from kvstore.http.listing import encode_item, scan_turn
 from kvstore.http.logins import Login
 from kvstore.http.responses import encode_json
 
@@ -24,6 +31,8 @@ WATCH_PATH: Final = b"/v1/watch"
 HEARTBEAT_S: Final = 15.0
 """An idle stream gets a comment this often, so that proxies keep it open."""
 _LOAD_POLL_S: Final = 0.01
+_VALUE_PIECE_BYTES: Final = 24 << 10
+"""A multiple of 3, so that the pieces need no padding in base64."""
 _HEADERS: Final = [
     (b"content-type", b"text/event-stream; charset=utf-8"),
     (b"x-accel-buffering", b"no"),
@@ -36,17 +45,20 @@ async def watch_keys(stopping: asyncio.Event, exchange: Exchange, login: Login) 
     the reason."""
     prefix = exchange.parameters("prefix").get("prefix", b"")
     async with exchange.capacity.watches:
-        stream = asyncio.create_task(_EventStream(exchange, login, prefix).run())
-        stop = asyncio.create_task(stopping.wait())
-        tasks = stream, stop, asyncio.create_task(exchange.wait_for_disconnect())
+        backlog = Backlog(exchange.capacity.backlogs)
+        stream = asyncio.create_task(_EventStream(exchange, login, prefix, backlog).run())
+        ends = stopping.wait(), backlog.dropped.wait(), exchange.wait_for_disconnect()
+        tasks = [stream, *map(asyncio.create_task, ends)]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
-    if not stream.cancelled():
+    with suppress(asyncio.CancelledError):
         stream.result()
+    if backlog.dropped.is_set():
+        raise ResourceExhausted("this watch has fallen too far behind: connect again")
     if stopping.is_set():
         raise ClientClosed("the gateway is stopping: connect again")
     raise ClientDisconnect
@@ -55,7 +67,7 @@ async def watch_keys(stopping: asyncio.Event, exchange: Exchange, login: Login) 
 async def end_watch(exchange: Exchange, problem: Response) -> None:
     """Ends a watch with an error. A temporary error becomes an event in a response with status
     200, because EventSource never reconnects after another status."""
-    if exchange.is_writing:  # the client discards the incomplete event
+    if exchange.is_inside_event:  # the client discards the incomplete event
         await exchange.end(b"")
     elif exchange.status or problem.status_code == 503:
         await _begin(exchange)
@@ -65,10 +77,12 @@ async def end_watch(exchange: Exchange, problem: Response) -> None:
 
 
 class _EventStream:
-    def __init__(self, exchange: Exchange, login: Login, prefix: bytes) -> None:
+    def __init__(self, exchange: Exchange, login: Login, prefix: bytes, backlog: Backlog) -> None:
         self._exchange = exchange
         self._login = login
         self._prefix = prefix
+        self._backlog = backlog
+        self._has_news = asyncio.Event()
 
     async def run(self) -> None:
         while True:
@@ -80,10 +94,8 @@ class _EventStream:
 
     async def _load(self, watch: AsyncWatch[bytes], stack: AsyncExitStack) -> None:
         """Opens `watch` on `stack`, and sends the present keys."""
-        async with AsyncExitStack() as turn:
-            if await self._is_large():
-                await _begin(self._exchange)
-                await turn.enter_async_context(self._exchange.capacity.large_loads)
+        async with await self._load_quota() or nullcontext():
+            stack.push_async_callback(watch.aclose)  # also if its start is cancelled
             await stack.enter_async_context(watch)
             await _begin(self._exchange)
             await self._exchange.write(_event(b"reset"))
@@ -91,48 +103,90 @@ class _EventStream:
                 await self._send(await watch.take(wait_s=_LOAD_POLL_S))
             await self._exchange.write(_event(b"synced"))
 
-    async def _is_large(self) -> bool:
-        """Returns whether the present keys need so much memory that the watch must take turns."""
-        scan = self._login.client.scan(prefix=self._prefix, limit=PAGE_KEYS_MAX)
+    async def _load_quota(self) -> Quota | None:
+        """Returns the quota that suits the size of the present keys; None if they are small."""
+        scan = self._login.client.scan(prefix=self._prefix, limit=LARGE_LOAD_KEYS)
         size = count = 0
-        async with self._exchange.capacity.scans, aclosing(scan):
+        async with scan_turn(self._exchange, self._login, self._prefix), aclosing(scan):
             async for key, value in scan:
                 size, count = size + len(key) + len(value), count + 1
-                if size > SMALL_LOAD_BYTES or count == PAGE_KEYS_MAX:
-                    return True
-        return False
+                if size >= LARGE_LOAD_BYTES or count == LARGE_LOAD_KEYS:
+                    return self._exchange.capacity.large_loads
+        return (
+            self._exchange.capacity.loads
+            if size + count * CHANGE_OVERHEAD_BYTES > SMALL_BYTES
+            else None
+        )
 
     async def _follow(self, watch: AsyncWatch[bytes]) -> None:
+        """Sends changes until `watch` fails, and raises its error."""
+        receiver = asyncio.create_task(self._receive(watch))
+        try:
+            while not receiver.done():
+                if changes := self._backlog.peek():
+                    await self._send(changes)
+                    self._backlog.remove(len(changes))
+                else:
+                    await self._wait_or_send_heartbeat()
+            raise receiver.result()
+        finally:
+            receiver.cancel()
+            self._backlog.clear()
+
+    async def _receive(self, watch: AsyncWatch[bytes]) -> Exception:
+        """Moves changes to the backlog, where their memory counts. Returns the watch's error."""
         while True:
-            if not await self._send(await watch.take(wait_s=HEARTBEAT_S)):
-                await self._login.client.cluster_map()  # raises if the gateway is cut off
-                await self._exchange.write(b":\n\n")
+            try:
+                self._backlog.add(await watch.take(), time.monotonic())
+            except Exception as problem:
+                return problem
+            finally:
+                self._has_news.set()
 
-    async def _send(self, changes: list[Change[bytes]]) -> bool:
-        """Sends `changes`, and returns whether there were any."""
-        events = b""
-        for change in changes:
-            events += await self._encode_within_memory(change)
-            if len(events) > SMALL_BYTES or change is changes[-1]:
-                await self._exchange.write(events)
-                events = b""
-                self._exchange.release()
+    async def _wait_or_send_heartbeat(self) -> None:
+        self._has_news.clear()
+        try:
+            async with asyncio.timeout(HEARTBEAT_S):
+                await self._has_news.wait()
+        except TimeoutError:
+            await self._login.client.cluster_map()  # raises if the gateway is cut off
+            await self._exchange.write(b":\n\n")
+
+    async def _send(self, changes: list[Change[bytes]]) -> None:
+        unsent = b""
+        self._exchange.is_inside_event = True
+        for piece in chain.from_iterable(map(self._pieces, changes)):
+            unsent += piece
+            if len(unsent) >= SMALL_BYTES:
+                await self._exchange.write(unsent)
+                unsent = b""
                 await asyncio.sleep(0)  # a fast reader must not keep other requests waiting
-        return bool(changes)
+        await self._exchange.write(unsent)
+        self._exchange.is_inside_event = False
+        await asyncio.sleep(0)
 
-    async def _encode_within_memory(self, change: Change[bytes]) -> bytes:
-        event = self._encode(change)
-        if self._exchange.try_hold(size := len(event)):
-            return event
-        del event  # watches share the change, but not its encoding
-        await self._exchange.hold(size)
-        return self._encode(change)
-
-    def _encode(self, change: Change[bytes]) -> bytes:
-        if change.value is None:
-            return _event(b"delete", encode_json({"key": to_json(change.key)}))
+    def _pieces(self, change: Change[bytes]) -> Iterator[bytes]:
+        """Yields the event in pieces, so that watches share a large value instead of copying it."""
         etag = self._login.etags.format(change.revision)
-        return _event(b"put", encode_item(change.key, change.value, etag))
+        if change.value is None:
+            yield _event(b"delete", encode_json({"key": to_json(change.key)}))
+        elif len(change.value) <= _VALUE_PIECE_BYTES:
+            yield _event(b"put", encode_item(change.key, change.value, etag))
+        else:
+            yield b'event: put\ndata: {"key":%b,"value":' % encode_json(to_json(change.key))
+            yield from _json_pieces(change.value)
+            yield b',"etag":%b}\n\n' % encode_json(etag)
+
+
+def _json_pieces(value: bytes) -> Iterator[bytes]:
+    """Returns the JSON of `to_json(value)` in pieces."""
+    starts = range(0, len(value), _VALUE_PIECE_BYTES)
+    pieces = (value[start : start + _VALUE_PIECE_BYTES] for start in starts)
+    try:
+        value.decode()
+    except UnicodeDecodeError:
+        return chain([b'{"base64":"'], map(b64encode, pieces), [b'"}'])
+    return chain([b'"'], (encode_json(text)[1:-1] for text in iterdecode(pieces, "utf-8")), [b'"'])
 
 
 async def _begin(exchange: Exchange) -> None:

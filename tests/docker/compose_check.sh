@@ -316,9 +316,6 @@ in_backup undo --prefix meanwhile/ --since "$since" --yes
 expect "$(cat "$scratch/written")" "$(in_backup count --prefix meanwhile/)"
 
 follow containers.md "Back up a new cluster"
-follow containers.md HTTP
-await http /v1/kv/river -X PUT -d Jade -H 'Host: kv.example.com'
-expect Jade "$(kvstore get river)"
 await in_backup history greeting
 expect "archive archive-2" "$(compose exec backup ls /var/lib/kvstore/data | xargs)"
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import logging
 import socket
 import ssl
 from argparse import Namespace
@@ -78,11 +79,19 @@ class GatewayProcess:
         _log.info("the gateway serves", **address, tls=bool(self.tls), login=not is_open)
 
 
+class _LibraryLogs(logging.Handler):
+    """Gives the warnings of the client and other libraries the format of the gateway's log."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        (_log.error if record.levelno >= logging.ERROR else _log.warning)(self.format(record))
+
+
 def run_gateway(
     options: Options, args: Namespace, serve: Callable[[GatewayProcess], Awaitable[None]]
 ) -> None:
     """Runs `serve` until SIGTERM or Ctrl-C cancels it. Raises ConfigurationError."""
     configure_logging("info", as_json=args.log_json)
+    logging.basicConfig(handlers=[_LibraryLogs()], format="%(message)s")
     tls = args.listen_tls_cert and _server_tls_context(args.listen_tls_cert, args.listen_tls_key)
     raise_open_files_limit()
     tune_for_serving()

@@ -1,0 +1,157 @@
+"""Oversized requests and stalled clients neither fill the gateway nor keep others waiting."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import islice
+
+import pytest
+
+from benchmarks.support.procfs import peak_bytes
+from kvstore import Client, LocalCluster
+from kvstore.http.limits import LARGE_LOADS_MAX
+from tests.http.support import Events, Gateway, Http, head, load, read_to_end, run_gateway
+from tests.support.linux import needs_proc
+from tests.support.waiting import block_until
+
+pytestmark = pytest.mark.process
+
+MIB = 1 << 20
+LARGE = b"x" * MIB
+STALLING = {
+    "upload": head("PUT /v1/kv/a", f"Content-Length: {MIB}") + LARGE[1:],
+    "download": head("GET /v1/kv/large/0"),
+    "listing": head("GET /v1/kv?prefix=large/"),
+    "watch": head("GET /v1/watch?prefix=large/"),
+    "synced watch": head("GET /v1/watch?prefix=later/"),
+    "headers": head("GET /v1/kv/a")[:-2],
+}
+
+
+@contextmanager
+def stalled(http: Http, requests: list[bytes]) -> Iterator[list[socket.socket]]:
+    """Opens a connection for each request, which sends what it can, and reads nothing."""
+    with ExitStack() as stack:
+        connections = []
+        for request in requests:
+            connections.append(stack.enter_context(http.connect()))
+            with suppress(ConnectionError):
+                connections[-1].send(request)
+        yield connections
+
+
+def assert_within_memory(gateway: Gateway) -> None:
+    peak_mib = peak_bytes(gateway.process.pid) // MIB
+    print(f"peak memory: {peak_mib} MiB")
+    assert peak_mib < 300
+
+
+@pytest.mark.parametrize(
+    ("sent", "status"),
+    [
+        (head("PUT /v1/kv/a", f"Content-Length: {1 << 40}", "Expect: 100-continue"), b"413"),
+        (head("POST /v1/txn", f"Content-Length: {3 * MIB}"), b"413"),
+        (b"GET /" + b"a" * 40_000, b"431"),
+        (head("GET /v1/kv/a", *["a: b"] * 100), b"431"),
+        (head("PUT /v1/kv/a", "Transfer-Encoding: chunked") + b"0\r\na: " + b"b" * 50_000, b"431"),
+    ],
+    ids=["value", "transaction", "URL", "headers", "trailer"],
+)
+def test_an_oversized_request_is_refused_before_its_end(
+    http: Http, sent: bytes, status: bytes
+) -> None:
+    with http.connect() as connection:
+        connection.sendall(sent)
+        assert connection.recv(12) == b"HTTP/1.1 " + status
+
+
+def test_a_full_gateway_refuses_watches_and_drops_silent_connections(node: LocalCluster) -> None:
+    with run_gateway(node.endpoints, "--connections-max=3") as gateway:
+        http = gateway.http
+        with http.watch("full") as first, http.watch("full") as second:
+            assert "too many watches" in next(second)[1]["detail"]
+            load(first)
+            with stalled(http, [STALLING["headers"]] * 3) as silent:
+                assert read_to_end(silent[0]) == b""
+                block_until(lambda: http.key("PUT", "full").status == 204)
+            assert next(first)[0] == "put"
+
+
+def test_slow_large_watches_do_not_delay_a_smaller_one(gateway: Gateway, kv: Client) -> None:
+    kv.put_many({"large/0": LARGE, "large/1": LARGE, "medium": "x" * 70_000})
+    dropped = gateway.metric("dropped_connections_total")
+    with stalled(gateway.http, [STALLING["watch"]] * LARGE_LOADS_MAX) as slow:
+        assert {each.recv(12) for each in slow} == {b"HTTP/1.1 200"}
+        with gateway.http.watch("medium") as events:
+            assert load(events).keys() == {"medium"}
+        assert gateway.metric("dropped_connections_total") == dropped
+
+
+@needs_proc
+def test_stalled_clients_make_way_for_others(node: LocalCluster, kv: Client) -> None:
+    kv.put("large/0", LARGE)
+    with run_gateway(node.endpoints) as gateway:
+        with stalled(gateway.http, [*STALLING.values()] * 14):
+            assert gateway.http.key("PUT", "small").status == 204
+            block_until(lambda: gateway.metric("dropped_connections_total") >= 14)
+        assert gateway.http.key("GET", "large/0").body == LARGE
+        block_until(lambda: gateway.metric("connections") == gateway.metric("watches") == 0)
+        assert_within_memory(gateway)
+
+
+@needs_proc
+@pytest.mark.chaos
+@pytest.mark.parametrize("kind", [*STALLING, "all"])
+def test_900_stalled_clients_fit_into_memory(node: LocalCluster, kv: Client, kind: str) -> None:
+    kv.put_many({f"large/{number}": LARGE for number in range(64)})
+    requests = [*STALLING.values()] * 150 if kind == "all" else [STALLING[kind]] * 900
+    with run_gateway(node.endpoints, "--timeout=5") as gateway, stalled(gateway.http, requests):
+        for number in range(32):
+            kv.put(f"later/{number}", LARGE)
+            block_until(lambda: gateway.http.key("GET", "small").status == 404, within_s=10)
+        block_until(lambda: gateway.metric("dropped_connections_total") >= 2, within_s=60)
+        assert_within_memory(gateway)
+
+
+@needs_proc
+@pytest.mark.chaos
+def test_many_large_transfers_take_turns_and_all_succeed(node: LocalCluster, kv: Client) -> None:
+    def transfer(key: str) -> bool:
+        gateway.http.key("PUT", key, LARGE)
+        return gateway.http.key("GET", key).body == LARGE
+
+    with run_gateway(node.endpoints) as gateway, ThreadPoolExecutor(200) as pool:
+        assert all(pool.map(transfer, map(str, range(200))))
+        assert_within_memory(gateway)
+
+
+@needs_proc
+@pytest.mark.chaos
+def test_large_changes_reach_all_of_many_watchers(node: LocalCluster, kv: Client) -> None:
+    def follow(events: Events) -> list[str]:
+        return [data["key"] for _, data in islice(events, len(keys))]
+
+    keys = [f"later/{number}" for number in range(4)]
+    with ThreadPoolExecutor(200) as pool, ExitStack() as stack:
+        gateway = stack.enter_context(run_gateway(node.endpoints))
+        watches = [stack.enter_context(gateway.http.watch("later/")) for _ in range(200)]
+        assert not any(map(load, watches))
+        received = pool.map(follow, watches)
+        for key in keys:
+            kv.put(key, LARGE)
+        assert all(sorted(each) == keys for each in received)
+        assert_within_memory(gateway)
+
+
+@needs_proc
+@pytest.mark.chaos
+def test_stalled_watches_of_different_keys_fit_into_memory(node: LocalCluster, kv: Client) -> None:
+    requests = [head(f"GET /v1/watch?prefix={number}/") for number in range(200)]
+    with run_gateway(node.endpoints) as gateway, stalled(gateway.http, requests) as watchers:
+        assert {each.recv(12) for each in watchers} == {b"HTTP/1.1 200"}
+        for number in range(400):
+            kv.put(f"{number // 2}/a", LARGE)
+        assert_within_memory(gateway)

@@ -1,0 +1,238 @@
+"""Keys, conditions, listings, transactions and watches."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from kvstore import AsyncClient, Client, LocalCluster
+from kvstore.client.admin.read_only import lift_read_only, set_read_only
+from kvstore.codec.text import to_json
+from tests.http.support import Gateway, Http, head, load, read_to_end, to_bytes
+from tests.support.waiting import block_until
+
+pytestmark = pytest.mark.process
+
+BYTES = st.binary() | st.text().map(str.encode) | st.text("/.%+&=#?{}\\ \n").map(str.encode)
+PUT = '"put": [{"key": "a", "value": "new"}]'
+
+
+def test_any_key_and_value_make_the_round_trip(http: Http, kv: Client) -> None:
+    @settings(max_examples=60, derandomize=True)
+    @given(BYTES.filter(bool), BYTES)
+    @example(b"\xff" * 4096, bytes(range(256)) * 4096)
+    def check(key: bytes, value: bytes) -> None:
+        etag = http.key("PUT", key, value).headers["ETag"]
+        assert http.key("GET", key).body == kv.get(key) == value
+        [[item]] = http.pages(prefix=key)
+        assert (to_bytes(item["key"]), to_bytes(item["value"]), item["etag"]) == (key, value, etag)
+        named = {"key": item["key"]}
+        assert http.txn({"if": [{**named, "etag": etag}], "delete": [named]}).status == 204
+        assert http.key("GET", key).status == 404
+
+    check()
+
+
+def test_a_path_is_decoded_once_and_as_bytes(http: Http, kv: Client) -> None:
+    http("PUT", "/v1/kv/a+b%2F%2541%ff%0a", b"1")
+    assert list(kv.scan_keys()) == [b"a+b/%41\xff\n"]
+
+
+def test_a_put_sets_or_removes_the_ttl(http: Http, kv: Client) -> None:
+    http("PUT", "/v1/kv/a?ttl=900.5", b"1")
+    assert 600 < kv.ttl("a") <= 900.5
+    http("PUT", "/v1/kv/a", b"1")
+    assert kv.ttl("a") is None
+
+
+def test_a_write_is_applied_only_if_its_condition_holds(http: Http, kv: Client) -> None:
+    assert http.key("PUT", "a", b"0", If_Match="*").status == 412
+    assert http.key("DELETE", "a", If_Match="*").status == 412
+    assert http.key("DELETE", "a").status == 204
+    first = http.key("PUT", "a", b"1", If_None_Match="*").headers["ETag"]
+    assert http.key("PUT", "a", b"0", If_None_Match="*").status == 412
+    second = http.key("PUT", "a", b"2", If_Match=first).headers["ETag"]
+    for method in ("PUT", "DELETE", "GET"):
+        assert http.key(method, "a", If_Match=first).status == 412
+    assert kv.get("a") == b"2"
+    assert http.key("GET", "a", If_None_Match=f"{first}, W/{second}").status == 304
+    assert http.key("HEAD", "a", If_None_Match=first).headers["Content-Length"] == "1"
+    assert http.key("DELETE", "a", If_Match=second).status == 204
+    assert kv.get("a") is None
+
+
+@pytest.mark.parametrize(
+    ("line", "headers", "status", "advice"),
+    [
+        ("PUT /v1/kv/b/../a", {}, 400, "/v1/key?key="),
+        ("PUT /v1/kv/%2e/a", {}, 400, "/v1/key?key="),
+        ("PUT /v1/kv/a//b", {}, 400, "/v1/key?key="),
+        ("GET /v1/kv/a/", {}, 400, "?prefix="),
+        ("PUT /v1/key?key=a#1", {}, 400, "%23"),
+        ("PUT /v1/kv/a", {"Idempotency-Key": "1"}, 400, "If-Match"),
+        ("PUT /v1/kv/100%", {}, 400, "%25"),
+        ("PUT /v1/kv/a?tll=1", {}, 400, "takes ttl"),
+        ("PUT /v1/kv/a?ttl=", {}, 400, "seconds"),
+        ("PUT /v1/kv/a?ttl=0", {}, 400, "above 0"),
+        ("PUT /v1/key?key=a&key=b", {}, 400, "twice"),
+        ("PUT /v1/key", {}, 400, "missing"),
+        ("DELETE /v1/kv/a?recurse", {}, 400, "takes none"),
+        ("DELETE /v1/kv?prefix=a", {}, 405, "takes GET"),
+        ("POST /v1/kv/a", {}, 405, "PUT"),
+        ("GET /v1/kv?limit=1001", {}, 400, "cursor"),
+        ("GET /v1/kv?cursor=null", {}, 400, "cursor"),
+        ("GET /v1/watch?key=a", {}, 400, "takes prefix"),
+        ("GET /", {}, 404, "/openapi.json"),
+        ("PUT /v1/kv/a", {"If-Match": ""}, 400, "quotes"),
+        ("PUT /v1/kv/a", {"If-Match": "1"}, 400, "quotes"),
+        ("PUT /v1/kv/a", {"If-Match": '"1"'}, 412, "not from this cluster"),
+        ("PUT /v1/kv/a", {"If-Match": '"1"', "if-match": "*"}, 400, "malformed"),
+        ("PUT /v1/kv/a", {"If-None-Match": '"1"'}, 400, "one condition"),
+        ("DELETE /v1/kv/a", {"If-None-Match": "*"}, 400, "one condition"),
+        ("PUT /v1/kv/a", {"If-Unmodified-Since": "today"}, 400, "If-Match"),
+        ("POST /v1/txn", {"If-Match": "*"}, 400, '"if"'),
+        ("PUT /v1/kv/a", {"Content-Range": "bytes 1-2/3"}, 400, "whole"),
+        ("PUT /v1/kv/a", {"Content-Encoding": "gzip"}, 400, "plain"),
+        ("PUT /v1/kv/a", {"Content-Length": "x"}, 400, "malformed"),
+        ("PUT /v1/kv/a", {"Authorization": "Basic YTpi"}, 401, "Bearer"),
+        ("PUT /v1/kv/a", {"Host": "other.test"}, 421, "--allow-host"),
+        ("PUT /v1/kv/a", {"Origin": "null"}, 403, "other web sites"),
+        ("GET /v1/kv/a", {"Sec-Fetch-Site": "same-site"}, 403, "other web sites"),
+    ],
+)
+def test_a_doubtful_request_is_refused_with_advice(
+    http: Http, kv: Client, line: str, headers: dict[str, str], status: int, advice: str
+) -> None:
+    kv.put("a", "old")
+    reply = http(*line.split(), **headers)
+    assert (reply.status, reply.json["outcome"]) == (status, "not applied")
+    assert reply.headers["Content-Type"] == "application/problem+json"
+    assert advice in reply.json["detail"]
+    assert list(kv.scan()) == [(b"a", b"old")]
+
+
+def test_a_read_only_prefix_refuses_writes(http: Http, node: LocalCluster) -> None:
+    async def check() -> None:
+        async with AsyncClient(node.endpoints, timeout_s=60) as admin:
+            await set_read_only(admin, b"frozen/", owner=b"test", reason="moved away")
+            reply = http.key("PUT", "frozen/a")
+            await lift_read_only(admin, b"frozen/")
+        assert reply.status == 409
+        assert "moved away" in reply.json["detail"]
+
+    asyncio.run(check())
+
+
+def test_an_upload_that_breaks_off_stores_nothing(gateway: Gateway, kv: Client) -> None:
+    with gateway.http.connect() as connection:
+        connection.sendall(head("PUT /v1/kv/a", "Transfer-Encoding: chunked") + b"1\r\nx\r\nzz\r\n")
+        assert read_to_end(connection).startswith(b"HTTP/1.1 400")
+    with gateway.http.connect() as connection:
+        connection.sendall(head("PUT /v1/kv/a", "Content-Length: 2") + b"x")
+    block_until(lambda: gateway.metric("connections") == 0)
+    assert gateway.http.key("PUT", "a", If_None_Match="*").status == 204
+
+
+def test_a_pipelined_request_is_neither_answered_nor_applied(http: Http, kv: Client) -> None:
+    with http.connect() as connection:
+        connection.sendall(head("PUT /v1/kv/a") + head("PUT /v1/kv/b"))
+        received = read_to_end(connection)
+    assert received.count(b"HTTP/1.1") == received.count(b"connection: close") == 1
+    assert list(kv.scan_keys()) == [b"a"]
+
+
+def test_a_delete_with_a_body_is_refused(http: Http) -> None:
+    bodies = b"x", iter([b"x"]), iter([])
+    assert [http.key("DELETE", "a", body).status for body in bodies] == [400, 400, 204]
+
+
+def test_a_client_that_closes_its_half_gets_its_response(http: Http) -> None:
+    with http.connect() as connection:
+        connection.sendall(head("PUT /v1/kv/a"))
+        connection.shutdown(socket.SHUT_WR)
+        assert read_to_end(connection).startswith(b"HTTP/1.1 204")
+
+
+def test_a_watch_sends_large_values_unchanged(http: Http, kv: Client) -> None:
+    values = {"text": '€"\n'.encode() * 50_000, "bytes": b"x" * 100_000 + b"\xff"}
+    kv.put_many(values)
+    with http.watch("") as events:
+        assert load(events) == {key: to_json(value) for key, value in values.items()}
+
+
+def test_a_watch_in_http_1_0_has_no_chunks(http: Http) -> None:
+    with http.connect() as connection, connection.makefile("rb") as file:
+        connection.sendall(head("GET /v1/watch").replace(b"1.1", b"1.0"))
+        assert b"chunked" not in b"".join(iter(file.readline, b"\r\n"))
+        assert file.readline() == b"event: reset\n"
+
+
+def test_pages_have_each_key_once(http: Http, kv: Client) -> None:
+    def keys(**parameters: object) -> list[list[str]]:
+        return [[item["key"] for item in page] for page in http.pages(**parameters)]
+
+    kv.put_many(dict.fromkeys(["a/1/x", "a/1/y", "a/2", "a/3/x", "b"], ""))
+    assert keys(prefix="a/", limit=2) == [["a/1/x", "a/1/y"], ["a/2", "a/3/x"]]
+    assert keys(prefix="a/", limit=1, separator="/") == [["a/1/"], ["a/2"], ["a/3/"]]
+    assert keys(prefix="c") == [[]]
+    kv.put_many(dict.fromkeys(["c1", "c2", "c3"], "x" * 600_000))
+    assert keys(prefix="c") == [["c1", "c2"], ["c3"]]
+    longest = b"\xfe" * 4095
+    kv.put_many({longest + b"1": "", longest + b"2": ""})
+    assert len(keys(prefix=longest, limit=1)) == 2
+
+
+def test_a_transaction_applies_all_writes_or_none(http: Http, kv: Client) -> None:
+    kv.put("a", "1")
+    puts = [{"key": f"k{n}", "value": to_json(b"\xff"), "ttl": 900} for n in range(500)]
+    writes = {"put": puts, "delete": [{"key": "a"}]}
+    holds = [{"key": "a", "value": "1"}, {"key": "b", "exists": False}]
+    for fails in ({"key": "b", "value": ""}, {"key": "a", "exists": False}):
+        assert http.txn({"if": [*holds, fails], **writes}).status == 412
+    assert kv.count() == 1
+    assert http.txn({"if": holds, **writes}).status == 204
+    assert [value for _, value in kv.scan()] == [b"\xff"] * 500
+    assert kv.ttl("k7") > 600
+
+
+@pytest.mark.parametrize(
+    ("fields", "advice"),
+    [
+        ('"iff": []', "unknown field 'iff'"),
+        ('"if": null', "must be a list"),
+        ('"if": [{"key": "a", "exists": true}], "if": []', "twice"),
+        ('"if": [{"key": "a"}]', "exactly one"),
+        ('"if": [{"key": "a", "exists": "false"}]', "boolean"),
+        ('"if": [{"key": "a", "etag": null}]', "if[0].etag"),
+        ('"delete": [{"key": "a"}]', "written twice"),
+        ('"delete": [{"key": "\\ud800"}]', "surrogate"),
+        ('"delete": [{"key": {"base64": "?"}}]', "base64"),
+        ("", "not JSON"),
+        pytest.param('"if": ' + "[" * 1_000_000, "too deeply", id="deep"),
+    ],
+)
+def test_a_doubtful_transaction_is_refused(
+    http: Http, kv: Client, fields: str, advice: str
+) -> None:
+    reply = http("POST", "/v1/txn", f"{{{PUT}, {fields}}}")
+    assert reply.status == 400
+    assert advice in reply.json["detail"]
+    assert kv.count() == 0
+
+
+@pytest.mark.parametrize("keys", [0, 100, 3000])
+def test_a_watch_sends_present_keys_and_then_changes(
+    gateway: Gateway, kv: Client, keys: int
+) -> None:
+    present = {f"a/{number}": "line\n" * 100 for number in range(keys)}
+    kv.put_many({**present, "b": ""})
+    with gateway.http.watch("a/") as events:
+        assert load(events) == present
+        etag = gateway.http("PUT", "/v1/kv/a/x?ttl=0.1", b"").headers["ETag"]
+        assert next(events) == ("put", {"key": "a/x", "value": "", "etag": etag})
+        assert next(events) == ("delete", {"key": "a/x"})
+    block_until(lambda: gateway.metric("watches") == 0)
