@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.interrupts import is_interrupt
 from kvstore.client.txn.pacing import in_turns
 from kvstore.client.txn.parts import TxnPart, TxnParts, check_limit, check_limits
 from kvstore.cluster.levels import LARGE_TRANSACTIONS, SLOW_LINKS
@@ -76,6 +77,8 @@ async def is_large(
         if has_ranges or size.keys > _TINY_KEYS or size.bytes > _TINY_BYTES:
             check_limits(parts, dispatcher.routing.limits, prefix_bytes)
     except InvalidArgument as refusal:
+        if is_interrupt(refusal):
+            raise
         if dispatcher.routing.map.level < LARGE_TRANSACTIONS:
             await dispatcher.refresh(deadline_s)  # the upgrade may have finished since the last map
         if dispatcher.routing.map.level < LARGE_TRANSACTIONS:
