@@ -30,8 +30,8 @@ SETUPS = {
     "1 partition, 10 calls/s": (1, 0.1),
 }
 CALLS = 6
-WINDOW_S = 1.2
-"""Each count covers this time, in which the groups also go quiet again."""
+WINDOW_S = 2.4
+"""Each count covers this time, in which transactions are also forgotten and groups go quiet."""
 VALUE = bytes(256)
 
 
