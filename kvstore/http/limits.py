@@ -28,7 +28,7 @@ READS_MAX: Final = 32
 SCANS_MAX: Final = 3
 LOADS_MAX: Final = 24
 """How many watches may be sending their present keys, unless these are small or large."""
-LARGE_LOADS_MAX: Final = 3
+LARGE_LOADS_MAX: Final = 2
 LARGE_LOAD_BYTES: Final = 1 << 20
 LARGE_LOAD_KEYS: Final = 2000
 LOGINS_MAX: Final = 32

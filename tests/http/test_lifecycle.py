@@ -69,7 +69,7 @@ def test_errors_say_whether_a_write_may_have_been_applied() -> None:
         http = gateway.http
         with cluster.lose_responses():
             while (lost := http.key("PUT", "a", b"1")).status == 503:
-                pass  # a busy machine has not even sent it
+                assert http.key("GET", "a").status != 200  # a busy machine has not even sent it
         assert (lost.status, lost.json["outcome"]) == (504, "unknown")
         assert gateway.metric('requests_total{status="504"}') == 1
 
