@@ -88,7 +88,7 @@ class Meter:
     def __init__(self, stage, pause_s):
         self._stage, self._pause_s, self._program = stage, pause_s, stage.program()
         self._program.run(self._program.kv.put_many(dict.fromkeys(rows(0, 1200), VALUE)))
-        stage.wait(2)
+        stage.wait(2 + WINDOW_S)
         self._idle = self._count(asyncio.sleep(0))
 
     def cost_of(self, case):
