@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
@@ -13,7 +14,7 @@ from benchmarks.support.procfs import peak_bytes
 from kvstore import LocalCluster
 from kvstore.security.login import new_token
 from tests.conftest import Command
-from tests.http.support import Gateway, Http, head, load, run_gateway
+from tests.http.support import Gateway, Http, head, load, needs, run_gateway
 from tests.support.linux import needs_proc
 
 pytestmark = pytest.mark.process
@@ -68,6 +69,12 @@ def statuses(http: Http, prefix: str) -> tuple[set[int], set[int]]:
         reads.append(watch)
     writes = [http.key("PUT", **key), http.key("DELETE", **key), http.txn({"delete": [key]})]
     return {each.status for each in reads}, {each.status for each in writes}
+
+
+@needs("curl")
+def test_curl_works_over_https_although_it_offers_http_2(gateway: Gateway) -> None:
+    url = gateway.http.url.replace("http:", "https:") + "/openapi.json"
+    assert b'"openapi"' in subprocess.check_output(["curl", "-ksS", "--noproxy", "*", url])
 
 
 def test_a_user_can_do_exactly_what_its_role_allows(ada: Http, gateway: Gateway) -> None:

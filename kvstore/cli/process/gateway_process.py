@@ -115,7 +115,9 @@ def _server_tls_context(cert: Path, key: Path | None) -> ssl.SSLContext:
     credentials = TlsCredentials(Tls(cert, cert, key), version_min="1.2")
 
     def use_current_files(connection: ssl.SSLObject | ssl.SSLSocket, *_rest: object) -> None:
-        connection.context = credentials.server_context()
+        current = credentials.server_context()
+        current.set_alpn_protocols([])  # curl and browsers would choose the nodes' HTTP/2
+        connection.context = current
 
     context = credentials.server_context()
     context.verify_mode = ssl.CERT_NONE  # clients identify themselves with tokens

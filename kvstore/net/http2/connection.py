@@ -39,6 +39,7 @@ PREFACE: Final = frames.PREFACE[3]
 """The client preface parses as an oversized frame of this type."""
 _PREFACE_BYTES: Final = len(frames.PREFACE)
 _OTHER_PROTOCOL: Final = "it does not speak HTTP/2, as nodes of kvstore do"
+"""The reason given if the first frame is too long, which is how any other protocol looks."""
 _HTTP1_METHODS: Final = (b"GET ", b"HEAD ", b"PUT ", b"POST ", b"DELETE ", b"PATCH ", b"OPTIONS ")
 _HTTP1_ADVICE: Final = (
     b"This is the gRPC port of a kvstore node. For curl and other HTTP clients, start a gateway\n"
@@ -49,7 +50,6 @@ _HTTP1_RESPONSE: Final = (
     + f"Content-Length: {len(_HTTP1_ADVICE)}\r\n\r\n".encode()
     + _HTTP1_ADVICE
 )
-"""The reason given if the first frame is too long, which is how any other protocol looks."""
 
 _SETTINGS: Final = (
     (Setting.HEADER_TABLE_SIZE, 0),
