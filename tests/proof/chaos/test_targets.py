@@ -153,7 +153,7 @@ async def test_containers_get_a_subnet_and_ports_that_are_not_in_use(
     # Docker picks a free port from a range by itself.
     ports = re.findall(r'ports: \["127.0.0.1:(.*):\d+"', file.read_text())
     variables = [port.strip("${").partition(":")[0] for port in ports if port != "7004-7009"]
-    assert [up[name] for name in variables] == ["0"] * 4
+    assert [up[name] for name in variables] == ["0"] * 5
 
 
 def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:
