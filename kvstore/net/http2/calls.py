@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from math import inf
 from typing import Any, Final, Generic, TypeVar, cast
 
 from kvstore.net.http2 import frames
@@ -27,6 +28,8 @@ _UNREAD_BYTES_MAX: Final = 4 << 20
 """The most response bytes that may wait for the reader of one call."""
 RESPONSE_SILENCE_S: Final = 5.0
 """A response that has begun outlasts its call's timeout, until no part arrives for this long."""
+_SWEPT_S_MAX: Final = 0.01
+"""Overdue calls time out together if their deadlines are at most this far apart."""
 _STRICT_PINGS_MAX: Final = 2
 _STRICT_PING_S: Final = 20.0
 _STRICT_PEERS_MAX: Final = 1024
@@ -147,7 +150,7 @@ class CallStream(Stream):
 class UnaryCall(CallStream):
     """A call with one request and one response. `future` gets the response or a CallFailed."""
 
-    __slots__ = ("_decode", "_timer", "future")
+    __slots__ = ("_decode", "deadline_s", "future")
 
     def __init__(
         self,
@@ -161,16 +164,15 @@ class UnaryCall(CallStream):
         self._decode = decode
         self.on_progress = on_progress
         self.future: asyncio.Future[Any] = connection.loop.create_future()
-        self.future.add_done_callback(self._on_done)
-        self._timer = (
-            None if timeout_s is None else connection.loop.call_later(timeout_s, self._on_deadline)
-        )
+        self.future.add_done_callback(self._on_cancelled)
+        self.deadline_s = inf if timeout_s is None else connection.loop.time() + timeout_s
 
     def end(self, status: CallStatus) -> None:
         """Resolves `future` with the decoded response, or with CallFailed."""
         future = self.future
         if future.done():
             return
+        future.remove_done_callback(self._on_cancelled)
         code, details, headers = status
         if code is Code.OK:
             if self._response is None:
@@ -183,19 +185,20 @@ class UnaryCall(CallStream):
         else:
             future.set_exception(CallFailed(code, details, headers))
 
-    def _on_done(self, future: asyncio.Future[Any]) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        if future.cancelled():
-            self.cancel()
+    def _on_cancelled(self, _future: asyncio.Future[Any]) -> None:
+        self.cancel()
 
-    def _on_deadline(self) -> None:
+    def expire(self, now_s: float) -> float:
+        """Times the call out if it is overdue. Returns its deadline, or infinity if it ended."""
+        if now_s < self.deadline_s:
+            return self.deadline_s
         if self._is_arriving:
             self._is_arriving = False
-            self._timer = self._connection.loop.call_later(RESPONSE_SILENCE_S, self._on_deadline)
-            return
+            self.deadline_s = self._connection.loop.time() + RESPONSE_SILENCE_S
+            return self.deadline_s
         self.cancel()
         self.end((Code.DEADLINE_EXCEEDED, "Deadline Exceeded", NO_TRAILERS))
+        return inf
 
 
 class ReadStream(CallStream, Generic[R]):
@@ -310,6 +313,9 @@ class ClientConnection(Connection):
         self._is_paused = False
         self._pings = self._pinged_at_bytes = 0
         self._last_ping_s = 0.0
+        self._deadline_timer: asyncio.TimerHandle | None = None
+        self._next_deadline_s = inf
+        """When the one timer of all unary calls fires. A call that ends leaves the timer set."""
 
     def _preface(self) -> bytes:
         return frames.PREFACE
@@ -346,9 +352,26 @@ class ClientConnection(Connection):
             return future
         call = UnaryCall(self, self._allocate_stream_id(), timeout_s, decode, on_progress)
         self.streams[call.number] = call
+        if call.deadline_s < self._next_deadline_s:
+            self._set_deadline_timer(call.deadline_s)
         headers_frame = self._headers_frame(call, method, timeout_s, headers)
         self.outflow.send(call, request, is_last=True, before=headers_frame)
         return call.future
+
+    def _set_deadline_timer(self, when_s: float) -> None:
+        if self._deadline_timer is not None:
+            self._deadline_timer.cancel()
+        self._next_deadline_s = when_s
+        self._deadline_timer = self.loop.call_at(when_s, self._expire) if when_s < inf else None
+
+    def _expire(self) -> None:
+        """Times out the overdue unary calls, and sets the timer for the others."""
+        # A timer may fire slightly early. If a callback has just blocked the event loop instead,
+        # calls with later deadlines wait for the next turn, which first reads their responses.
+        due_s = self._next_deadline_s
+        now_s = min(max(self.loop.time(), due_s), due_s + _SWEPT_S_MAX)
+        calls = [each for each in self.streams.values() if isinstance(each, UnaryCall)]
+        self._set_deadline_timer(min([call.expire(now_s) for call in calls], default=inf))
 
     def read_stream(
         self,
@@ -476,7 +499,8 @@ class ClientConnection(Connection):
                 cast("CallStream", stream).end((Code.UNAVAILABLE, description, trailers))
 
     def on_closed(self, reason: str) -> None:
-        """Fails `opened` if the connection closed before the peer's settings arrived."""
+        """Stops the timer, and fails `opened` if the peer's settings have not arrived."""
+        self._set_deadline_timer(inf)
         if not self.opened.done():
             self.opened.set_exception(ConnectionError(reason))
             self.opened.exception()  # mark as retrieved: the waiter may be gone

@@ -115,6 +115,19 @@ async def test_a_deadline_ends_the_call_at_both_ends(
     assert await link.unary(path("Echo"), b"after", 60, bytes) == b"after"
 
 
+async def test_each_call_on_a_connection_has_its_own_deadline(link: ClientConnection) -> None:
+    began_s = link.loop.time()
+    calls = {each: link.unary(path("Wait"), b"", each, bytes) for each in (600, 0.2, 0.05, 0.1)}
+    link.pause(is_paused=True)  # the server would end the calls too
+    calls[0.05].cancel()
+    for timeout_s in (0.1, 0.2):
+        with pytest.raises(CallFailed, match="Deadline Exceeded"):
+            await calls[timeout_s]
+        assert link.loop.time() - began_s >= timeout_s - 0.002
+    assert len(link.streams) == 1
+    assert calls[600].cancel()
+
+
 async def test_the_server_sees_that_a_call_is_cancelled(
     link: ClientConnection, service: Service
 ) -> None:
