@@ -101,3 +101,17 @@ def test_a_lone_thread_hands_over_once_per_round_trip_and_never_waits_for_a_time
         for _ in range(5):
             call(kv)
         assert calls.call_count == 5 * handovers
+
+
+def test_a_lone_thread_sets_no_timer_for_each_call(
+    background: BackgroundCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Client(background.cluster.endpoints) as kv:
+        list(kv.scan(prefix="row/"))
+        loop = kv._background._loop
+        monkeypatch.setattr(loop, "call_at", timers := Mock(wraps=loop.call_at))
+        began_s = loop.time()
+        for _ in range(50):
+            list(kv.scan(prefix="row/"))
+        # Each of three connections has a few periodic checks a second.
+        assert timers.call_count <= 10 + 30 * (loop.time() - began_s)

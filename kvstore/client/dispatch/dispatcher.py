@@ -112,8 +112,8 @@ class Dispatcher:
         the client had seen in that cluster before the fork.
         """
         self.loop = asyncio.get_running_loop()
-        self.after_callers: Schedule = after_callers or self.loop.call_soon
-        """Schedules a function to run after the just-woken callers have queued more work."""
+        self.after_callers = after_callers
+        """Defers a function until just-woken threads have called again; None without threads."""
         self.connections = ConnectionPool(suspects, open_channel)
         self.routing = Routing(random, self.loop.time, self.connections.is_down)
         self.refresher = MapRefresher(self.connections, self._addresses, self._on_map, random)

@@ -20,6 +20,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from kvstore.client.dispatch.call_size import CallSize
@@ -143,10 +144,10 @@ class Lane(ABC):
         connection: NodeConnection,
         kind: type[Section],
         node: NodeInfo,
-        after_callers: Schedule,
+        after_callers: Schedule | None,
         has_idle_timeout: bool,
     ) -> None:
-        """`after_callers` defers a send until the tasks that just woke have queued more work.
+        """`after_callers` defers a send until the threads that just woke have queued more work.
         `has_idle_timeout` says that the operations are those of a bulk job (module `deadlines`)."""
         self._has_idle_timeout = has_idle_timeout
         self._method = BATCH.reporting(self._on_bytes_of_oldest)
@@ -174,6 +175,8 @@ class Lane(ABC):
         """Whether the latest response came slowly, which may mean that the node is overloaded."""
         self._early_timer: asyncio.TimerHandle | None = None
         self._overdue_timer: asyncio.TimerHandle | None = None
+        self._check_s = inf
+        """When `_overdue_timer` fires."""
         self._connecting: asyncio.Task[None] | None = None
         self._report: asyncio.Task[None] | None = None
         """Asks the node about slow writes."""
@@ -262,8 +265,8 @@ class Lane(ABC):
             self._send_early()
         if self._suspects:
             self._send_probes()
-        if self._calls and self._overdue_timer is None:
-            self._overdue_timer = self._loop.call_later(self._overdue_s, self._check_overdue)
+        if self._calls and (self._queues or self._overdue_timer is None):
+            self._schedule_check()
 
     def _send_early(self) -> None:
         """Sends the queued operations without waiting for the main call, or sets a timer for it."""
@@ -372,8 +375,7 @@ class Lane(ABC):
         if hedge is not None:
             hedge.first, first.hedges = first, (*first.hedges, hedge)
             self._hedges[hedge] = None
-            if self._overdue_timer is None:
-                self._overdue_timer = self._loop.call_later(SLOW_S, self._check_overdue)
+            self._schedule_check()
 
     def _on_call_done(self, call: BatchRpc, pending: asyncio.Future[kv_pb2.BatchResponse]) -> None:
         if pending.cancelled() and not call.is_dropped:
@@ -421,8 +423,10 @@ class Lane(ABC):
             for queue, _ in call.parts:
                 if self._suspects.get(queue.partition) in (None, call):
                     self._suspects.pop(queue.partition, None)
-        if not self._flush_scheduled:
-            # Flush after the callers just woken have run, to include their next operations.
+        # Flush after the callers just woken have run, to include their next operations.
+        if self._after_callers is None:
+            self._schedule_flush()
+        elif self._queues and not self._flush_scheduled:
             self._flush_scheduled = True
             self._after_callers(self._flush)
 
@@ -448,21 +452,37 @@ class Lane(ABC):
         usual_s = max(self._latency_s, self._fastest_s)  # the average starts at 0
         return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * usual_s))
 
+    def _schedule_check(self) -> None:
+        """Sets the timer for the calls in flight, unless the timer fires early enough.
+
+        An overdue call matters only to the operations that wait behind it. Without any, the timer
+        does not wake the program before a call is slow.
+        """
+        now_s, overdue_s = self._loop.time(), self._overdue_s
+        due_s = next(iter(self._calls)).started_s + SLOW_S
+        if due_s <= now_s:
+            due_s = now_s + overdue_s
+        if self._queues and self._main is not None:
+            due_s = min(due_s, self._main.started_s + overdue_s)
+        if due_s < self._check_s:
+            if self._overdue_timer is not None:
+                self._overdue_timer.cancel()
+            self._check_s = due_s
+            delay_s = max(due_s - now_s, 0.001)
+            self._overdue_timer = self._loop.call_later(delay_s, self._check_overdue)
+
     def _check_overdue(self) -> None:
-        """Checks the RPCs in flight for delays. Runs periodically on a timer.
+        """Checks the RPCs in flight for delays.
 
         If the current RPC is overdue, the next RPC no longer has to wait for it. Slow RPCs are
         reported to `_on_slow_call`, or cancelled if no caller waits for them.
         """
-        self._overdue_timer = None
+        self._overdue_timer, self._check_s = None, inf
         if not self._calls:
             return
         now = self._loop.time()
-        due_s = self._overdue_s
         main = self._main
-        if main is not None and (left_s := due_s - (now - main.started_s)) > 0:
-            due_s = left_s
-        elif main is not None:
+        if main is not None and now >= main.started_s + self._overdue_s:
             self._main = None
             for queue, _ in main.parts:
                 self._suspects.setdefault(queue.partition, None)
@@ -473,7 +493,7 @@ class Lane(ABC):
                 call.response.cancel()
             else:
                 self._on_slow_call(call, now - call.started_s)
-        self._overdue_timer = self._loop.call_later(max(due_s, 0.001), self._check_overdue)
+        self._schedule_check()
 
     def _send_probes(self) -> None:
         """Sends a separate RPC for each partition that may be stuck.
