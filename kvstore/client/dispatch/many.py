@@ -9,7 +9,7 @@ from __future__ import annotations
 from asyncio import CancelledError, Future, ensure_future
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from kvstore.client.consistency import checked_receipts
 from kvstore.client.dispatch.core import ClientCore
@@ -25,6 +25,8 @@ from kvstore.codec.limits import Limits
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, Outcome
 from kvstore.operations.arguments import as_bytes, checked_flag, checked_ttl_ms
 from kvstore.operations.operation import check_fence, encode_mutation, revision_of_write
+
+K = TypeVar("K")
 
 QUEUED_BYTES_MAX: Final = OUTBOX_BYTES_MAX // 8
 """The most bytes of keys and values that one call queues at a time, to leave room for others."""
@@ -200,16 +202,17 @@ async def submit_each(
                 # Other callers have filled the queue, so the remaining keys would fail too.
                 refused = problem
                 break
-        await _collect(pending, outcomes)
+        outcomes.update(await outcomes_of(pending))
     return outcomes if refused is None else dict.fromkeys(pairs, refused) | outcomes
 
 
-async def _collect(pending: dict[bytes, Future[Any]], outcomes: dict[bytes, Any]) -> None:
-    """Waits for each `pending` future, and adds its result or KVStoreError to `outcomes`.
+async def outcomes_of(pending: dict[K, Future[Any]]) -> dict[K, Any]:
+    """Waits for the `pending` futures of the dispatcher, and returns each result or KVStoreError.
 
     One response settles many futures, so this wakes about once for each node. `asyncio.gather`
     would cost a callback of the event loop for every key.
     """
+    outcomes: dict[K, Any] = {}
     try:
         for key, future in pending.items():
             try:
@@ -220,3 +223,4 @@ async def _collect(pending: dict[bytes, Future[Any]], outcomes: dict[bytes, Any]
         for future in pending.values():
             future.cancel()  # also keeps asyncio from logging an error that nobody has read
         raise
+    return outcomes

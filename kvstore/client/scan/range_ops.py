@@ -17,10 +17,9 @@ from typing import Any, Final, TypeVar
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.many import encoded_delete
+from kvstore.client.dispatch.many import encoded_delete, outcomes_of
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.lock_records import without_locks
-from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan, next_entries, only_key
 from kvstore.client.scan.scan_part import LivePageSource, PageSource, discard
@@ -148,10 +147,9 @@ async def _delete_page(
     (kind, argument), deleted = delete, 0
     for attempt in range(1, ATTEMPTS_MAX + 1):
         deadline_s = dispatcher.loop.time() + timeout_s
-        writes = [dispatcher.write(kind, key, argument, deadline_s, receipts) for key in page]
-        outcomes = await gather_outcomes(writes)
+        writes = {key: dispatcher.write(kind, key, argument, deadline_s, receipts) for key in page}
         unknown: list[bytes] = []
-        for key, outcome in zip(page, outcomes, strict=True):
+        for key, outcome in (await outcomes_of(writes)).items():
             if isinstance(outcome, OutcomeUnknown) and attempt < ATTEMPTS_MAX:
                 unknown.append(key)
             elif isinstance(outcome, BaseException):

@@ -19,7 +19,7 @@ from typing import Any, Final
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.outcomes import gather_outcomes
+from kvstore.client.dispatch.many import outcomes_of
 from kvstore.client.transport.retry import closed_error
 from kvstore.client.txn.lease import TxnLease, ignore_result
 from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
@@ -197,8 +197,8 @@ class TwoPhaseCommit:
         timeout_ms = max(1, min(TIMEOUT_MS_MAX, int(left_ms)))
         primary = self._parts[self._primary].key
         self._maybe_prepared += partitions
-        pending = [
-            self._send(
+        pending = {
+            partition: self._send(
                 OperationKind.PREPARE,
                 partition,
                 encode_prepare(
@@ -206,10 +206,9 @@ class TwoPhaseCommit:
                 ),
             )
             for partition in partitions
-        ]
-        found = await gather_outcomes(pending)
+        }
         results: dict[PartitionId, StepResult] = {}
-        for partition, result in zip(partitions, found, strict=True):
+        for partition, result in (await outcomes_of(pending)).items():
             try:
                 if isinstance(result, BaseException):
                     raise result
