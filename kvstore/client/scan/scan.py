@@ -14,9 +14,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from asyncio import Future, TimerHandle
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
 from dataclasses import replace
+from itertools import islice
 from math import ceil, sqrt
+from operator import length_hint
 from random import Random
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar, cast
 
@@ -26,7 +28,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import scan_section_for
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX
 from kvstore.client.lock_records import is_lock_record
-from kvstore.client.scan.merge import RowMerger
+from kvstore.client.scan.merge import Row, RowMerger
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan_part import (
     LEVEL_KEYS_MIN,
@@ -81,6 +83,8 @@ class ScanMerger:
         self.was_interrupted = False
         """Whether a cancellation or an error has ended the scan early."""
         self._yielded = 0
+        self.rows: Iterator[Row] = iter(())
+        """The rows that are merged, and not yet yielded."""
         self._parts: list[PartitionScan] = []
         self._paused_s = 0.0
         """The time since the last entry was yielded."""
@@ -127,13 +131,14 @@ class ScanMerger:
                 revisions = [part.revision for part in parts]
                 self.revisions = {n: at for n, at in enumerate(revisions) if at is not None}
             while rows:
-                for key, record in rows:
+                self.rows = iter(rows)
+                for key, record in self.rows:
                     # Several partitions may have keys of the same name.
                     entry = None if key == self.last else convert(key[prefix_bytes:], record)
                     self.last = key
                     if entry is not None:
-                        yield entry
                         self._yielded += 1
+                        yield entry
                         if self._yielded == limit:
                             return
                 rows.clear()  # before further pages arrive
@@ -149,6 +154,22 @@ class ScanMerger:
             # Wait only briefly for slow nodes: they release the snapshots without us.
             if closing := self._close(dispatcher):
                 await asyncio.wait(closing, timeout=VIEW_ACTION_TIMEOUT_S)
+
+    def take_merged(self, count: int, convert: Convert[T], prefix_bytes: int) -> list[T]:
+        """Returns up to `count` of the entries that `entries` would yield next, without waiting.
+
+        Call this only while `entries` is suspended at an entry.
+        """
+        if self._range.separator:
+            return []  # only `entries` skips the names that several partitions have
+        if self._range.limit is not None:
+            count = min(count, self._range.limit - self._yielded)
+        rows = list(islice(self.rows, count))
+        converted = [convert(key[prefix_bytes:], record) for key, record in rows]
+        entries = [entry for entry in converted if entry is not None]
+        self.last = rows[-1][0] if rows else self.last
+        self._yielded += len(entries)
+        return entries
 
     def _start_partition_scans(self, dispatcher: Dispatcher) -> list[PartitionScan]:
         """Requests the first pages. Raises InvalidArgument for a cursor of another cluster."""
@@ -218,7 +239,7 @@ class ScanMerger:
 
     def _close(self, dispatcher: Dispatcher) -> list[Future[Page]]:
         """Releases pages and snapshots. Returns the futures of the close requests."""
-        self._is_over = True
+        self._is_over, self.rows = True, iter(())
         if self._keep_alive_timer is not None:
             self._keep_alive_timer.cancel()
         parts, self._parts = self._parts, []
@@ -280,6 +301,7 @@ class AsyncScan(Generic[T]):
         if views is not None and not since.view:
             since = replace(since, view=views.getrandbits(63) + 1)
         self._prefix = prefix
+        self._convert = convert
         self._first = since.last
         # A separate object avoids a reference cycle between the scan and its generator, so an
         # unreferenced scan closes immediately.
@@ -392,6 +414,11 @@ def only_key(key: bytes, _record: bytes) -> bytes:
     return key
 
 
+def buffered_rows(scan: AsyncScan[Any]) -> int:
+    """Returns a number of rows that `scan` can yield without another page."""
+    return length_hint(scan._merge.rows)
+
+
 async def next_entries(scan: AsyncScan[T], count: int) -> list[T]:
     """Returns the next `count` entries of `scan`, or fewer at its end."""
     if scan._merge.was_interrupted:
@@ -399,6 +426,7 @@ async def next_entries(scan: AsyncScan[T], count: int) -> list[T]:
     entries: list[T] = []
     async for entry in scan._entries:
         entries.append(entry)
+        entries += scan._merge.take_merged(count - len(entries), scan._convert, len(scan._prefix))
         if len(entries) == count:
             break
     return entries

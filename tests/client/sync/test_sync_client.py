@@ -127,6 +127,21 @@ def test_a_scan_cursor_resumes_after_the_last_key_returned_not_the_last_fetched(
         assert list(kv.scan_keys(cursor=scan.cursor, limit=2)) == keys[3:5]
 
 
+def test_the_locks_that_a_scan_skips_do_not_count_towards_its_limit(
+    background: BackgroundCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvstore.client.sync.background.SCAN_STEP", 3)
+    monkeypatch.setattr("kvstore.client.scan.scan.is_lock_record", lambda _, value: value == b"0")
+    with Client(background.cluster.endpoints) as raw:
+        kv = raw.prefixed("app/").with_codec(Codec.JSON)
+        kv.put_many(stored := {b"%02d" % number: number % 4 for number in range(30)})
+        entries = [(key, value) for key, value in stored.items() if value]
+        for limit in range(1, 25):
+            scan = kv.scan(limit=limit)
+            assert list(scan) == entries[:limit]
+            assert list(kv.scan(cursor=scan.cursor)) == entries[limit:]
+
+
 def test_the_sync_client_counts_and_deletes_a_range(background: BackgroundCluster) -> None:
     with Client(background.cluster.endpoints) as kv:
         for number in range(20):
