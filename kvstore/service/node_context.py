@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, NodeId, PartitionId, ReplicaId, partition_of
 from kvstore.cluster.links import LinkStatus
@@ -14,6 +16,9 @@ from kvstore.replica.host import Host
 from kvstore.replica.log.times import TickTimes
 from kvstore.security.requirements import SecurityRequirements
 from kvstore.service.load import LoadTracker
+
+_limits: Final = lru_cache(maxsize=4)(Limits)
+"""Every request needs the limits, and building a frozen dataclass is slow."""
 
 
 def is_unused(host: Host) -> bool:
@@ -80,7 +85,7 @@ class NodeContext:
         if cluster_map is None:
             return Limits()
         settings = cluster_map.settings
-        return Limits(settings.value_bytes_max, settings.key_bytes_max, cluster_map.level)
+        return _limits(settings.value_bytes_max, settings.key_bytes_max, cluster_map.level)
 
     @property
     def epoch(self) -> int:
