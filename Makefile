@@ -98,7 +98,7 @@ $(READY_TEST): pyproject.toml $(VENV)/pyvenv.cfg
 # pip's cache may hold a uWSGI that is linked to another installation of Python.
 $(READY_DEV): pyproject.toml $(VENV)/pyvenv.cfg
 	@$(BIN)/python -m pip cache remove 'u[wW][sS][gG][iI]' >/dev/null 2>&1 || true
-	$(INSTALL) --prefer-binary --editable '.[dev]'
+	$(INSTALL) --no-compile --prefer-binary --editable '.[dev]'
 	@touch $(READY) $(READY_TEST) $@
 
 demo: $(READY) ## Start three nodes, load real data, kill a leader, and check that nothing is lost
@@ -123,7 +123,7 @@ test-changed: check ## Run make check, and the tests of the packages changed sin
 test-slow: $(READY_DEV) ## Run the other tests of the product, with a sample of each campaign (30 minutes)
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not nightly and not chaos'
 
-test-nightly: $(READY_DEV) ## Run the rest of the campaigns in tests/nightly.toml (10 minutes)
+test-nightly: $(READY_DEV) ## Run the rest of the campaigns in tests/nightly.toml (20 minutes)
 	$(PYTEST) --numprocesses 4 -m 'nightly and not chaos'
 
 test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge, the mutants and this Makefile (3 minutes)
@@ -199,6 +199,7 @@ test-compiled: $(COMPILED_READY) ## Compare compiled and interpreted simulations
 	cp -r tests pyproject.toml $(COMPILED)
 	$(RUN_COMPILED) pytest tests/process tests/local tests/proof/chaos tests/hosts \
 		-m 'process and not chaos' --numprocesses 2 --dist worksteal
+	$(RUN_COMPILED) pytest tests/client/sync/test_interrupts.py
 
 # Without C optimization, which would take most of the time, and in a folder of its own.
 test-wheel: ## Build the wheel quickly, and test it in real hosts, over IPv6 and under interrupts (7 minutes)
@@ -213,7 +214,7 @@ test-wheel-built: $(COMPILED_READY)
 	rm -rf $(COMPILED)/tests $(COMPILED)/pyproject.toml
 	cp -r tests pyproject.toml $(COMPILED)
 	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py tests/process/test_ipv6.py \
-		--numprocesses 2 --dist worksteal
+		-m 'not nightly and not chaos' --numprocesses 2 --dist worksteal
 
 $(RELEASED)/.ready: $(VENV)/pyvenv.cfg
 	@git cat-file -e $(RELEASE) || { echo "commit $(RELEASE) is missing: git fetch --unshallow" >&2; exit 2; }

@@ -111,14 +111,16 @@ def test_greenlets_that_share_a_client_do_not_block_each_other(library: str, pat
     assert output_of(HERE / "green.py", library, patched) == "ok"
 
 
-def test_greenlets_can_use_tls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+@pytest.mark.parametrize("patched", ["first", "after import", "after use"])
+@pytest.mark.parametrize("library", ["gevent", "eventlet"])
+def test_greenlets_can_use_tls(
+    library: str, patched: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     with LocalCluster(1, partitions=2, data_dir=tmp_path / "cluster", secure=True) as secure:
         monkeypatch.setenv("KVSTORE_ENDPOINTS", secure.endpoints)
         for name in ("ca", "cert", "key"):
             monkeypatch.setenv(f"KVSTORE_TLS_{name.upper()}", str(getattr(secure.tls, name)))
-        for library in ("gevent", "eventlet"):
-            for patched in ("first", "after import", "after use"):
-                assert output_of(HERE / "green.py", library, patched) == "ok"
+        assert output_of(HERE / "green.py", library, patched) == "ok"
 
 
 def test_the_application_works_in_a_notebook_with_nest_asyncio() -> None:
