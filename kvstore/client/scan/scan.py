@@ -18,7 +18,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iter
 from dataclasses import replace
 from itertools import islice
 from math import ceil, sqrt
-from operator import length_hint
 from random import Random
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar, cast
 
@@ -83,7 +82,7 @@ class ScanMerger:
         self.was_interrupted = False
         """Whether a cancellation or an error has ended the scan early."""
         self._yielded = 0
-        self.rows: Iterator[Row] = iter(())
+        self._rows: Iterator[Row] = iter(())
         """The rows that are merged, and not yet yielded."""
         self._parts: list[PartitionScan] = []
         self._paused_s = 0.0
@@ -131,8 +130,8 @@ class ScanMerger:
                 revisions = [part.revision for part in parts]
                 self.revisions = {n: at for n, at in enumerate(revisions) if at is not None}
             while rows:
-                self.rows = iter(rows)
-                for key, record in self.rows:
+                self._rows = iter(rows)
+                for key, record in self._rows:
                     # Several partitions may have keys of the same name.
                     entry = None if key == self.last else convert(key[prefix_bytes:], record)
                     self.last = key
@@ -164,7 +163,7 @@ class ScanMerger:
             return []  # only `entries` skips the names that several partitions have
         if self._range.limit is not None:
             count = min(count, self._range.limit - self._yielded)
-        rows = list(islice(self.rows, count))
+        rows = list(islice(self._rows, count))
         converted = [convert(key[prefix_bytes:], record) for key, record in rows]
         entries = [entry for entry in converted if entry is not None]
         self.last = rows[-1][0] if rows else self.last
@@ -239,7 +238,7 @@ class ScanMerger:
 
     def _close(self, dispatcher: Dispatcher) -> list[Future[Page]]:
         """Releases pages and snapshots. Returns the futures of the close requests."""
-        self._is_over, self.rows = True, iter(())
+        self._is_over, self._rows = True, iter(())
         if self._keep_alive_timer is not None:
             self._keep_alive_timer.cancel()
         parts, self._parts = self._parts, []
@@ -412,11 +411,6 @@ def _key_and_bytes(key: bytes, record: bytes) -> tuple[bytes, bytes]:
 def only_key(key: bytes, _record: bytes) -> bytes:
     """Converts a row to an entry of `scan_keys`, which is just the key."""
     return key
-
-
-def buffered_rows(scan: AsyncScan[Any]) -> int:
-    """Returns a number of rows that `scan` can yield without another page."""
-    return length_hint(scan._merge.rows)
 
 
 async def next_entries(scan: AsyncScan[T], count: int) -> list[T]:

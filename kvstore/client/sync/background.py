@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from kvstore.client.dispatch.core import TIMEOUT_S_DEFAULT
 from kvstore.client.interrupts import is_interrupt
-from kvstore.client.scan.scan import AsyncScan, buffered_rows, next_entries
+from kvstore.client.scan.scan import AsyncScan, next_entries
 from kvstore.client.sync.handover import CallHandover
 from kvstore.client.sync.waiters import CalledFromOwnThread
 from kvstore.client.transport.fork import (
@@ -30,8 +30,7 @@ from kvstore.net.native import NativeThread, new_rlock, release_if_held, thread_
 T = TypeVar("T")
 
 SCAN_STEP: Final = 256
-"""How many entries of a scan pass from the event loop's thread to the caller's at a time. Up to
-four times as many do if they are already in memory."""
+"""How many entries of a scan pass from the event loop's thread to the caller's at a time."""
 SKIPPED_POLLS_MAX: Final = 8
 """The most consecutive polls for I/O that the event loop skips while it has other work."""
 _CLOSE_TIMEOUT_S: Final = 5.0
@@ -142,9 +141,8 @@ class BackgroundLoop:
                         "this scan belongs to the parent of this forked process; start a new scan"
                         " here, which can resume from its cursor"
                     )
-                count = SCAN_STEP + min(buffered_rows(source), 3 * SCAN_STEP)
-                step = self.run(next_entries(source, count))
-                more = len(step) == count
+                step = self.run(next_entries(source, SCAN_STEP))
+                more = len(step) == SCAN_STEP
                 yield from step
         finally:
             if more and self.process is process and not self._closed:

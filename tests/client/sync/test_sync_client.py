@@ -127,6 +127,16 @@ def test_a_scan_cursor_resumes_after_the_last_key_returned_not_the_last_fetched(
         assert list(kv.scan_keys(cursor=scan.cursor, limit=2)) == keys[3:5]
 
 
+def test_a_scan_decodes_at_most_one_step_ahead(background: BackgroundCluster) -> None:
+    """A codec may be slow or expand its values, and it blocks the client's thread."""
+    background.cluster.page_keys_max, decoded = 1000, []
+    codec = Codec(bytes, lambda value: decoded.append(value) or value)
+    with Client(background.cluster.endpoints) as kv:
+        kv.put_many({b"%04d" % number: b"v" for number in range(3 * SCAN_STEP)})
+        ahead = [len(decoded) - taken for taken, _ in enumerate(kv.with_codec(codec).scan())]
+    assert max(ahead) == SCAN_STEP
+
+
 def test_the_locks_that_a_scan_skips_do_not_count_towards_its_limit(
     background: BackgroundCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
