@@ -459,7 +459,9 @@ class Lane(ABC):
         does not wake the program before a call is slow.
         """
         now_s, overdue_s = self._loop.time(), self._overdue_s
-        due_s = next(iter(self._calls)).started_s + SLOW_S
+        # At exactly SLOW_S, a transaction renews its lease. A leader that is asked about a large
+        # write at that moment reports the renewal as a backlog, which counts as progress.
+        due_s = next(iter(self._calls)).started_s + SLOW_S + overdue_s / 2
         if due_s <= now_s:
             due_s = now_s + overdue_s
         if self._queues and self._main is not None:
