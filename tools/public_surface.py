@@ -1,5 +1,5 @@
 """Lists the public API: Python names, commands, settings, protobuf messages, metrics, Redis
-commands and the values of the Helm chart.
+commands, HTTP routes and the values of the Helm chart.
 
 `python -m tools.public_surface` prints it as JSON. tests/compat has such a file for each release,
 and `breaks` compares it with the current code.
@@ -26,6 +26,7 @@ import yaml  # type: ignore[import-untyped]
 import kvstore
 import kvstore.local
 from kvstore.cli.commands import is_group, parser_of, subcommands
+from kvstore.http.openapi import openapi_document
 from kvstore.metrics.catalogue import FAMILIES
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.redis.server.gateway import ALL_COMMANDS
@@ -60,6 +61,7 @@ _PROTOCOLS: Final = frozenset(
 _ATTRIBUTE: Final = "value"
 _PLAIN: Final = (bool, int, float, str, bytes, type(None))
 """The types of defaults that are compared by value. Other defaults only have to exist."""
+_GROWING_LISTS: Final = (" flags", " bases", " choices", " labels", " types")
 _MANY: Final = {"takes": -1}
 _SOME: Final = "…"
 _REQUIRED: Final = "required"
@@ -79,6 +81,7 @@ def surface() -> Surface:
         "messages": {name: _of_messages(name) for name in _MESSAGES},
         "metrics": dict(_metrics()),
         "redis": {command.name: {"arity": command.arity} for command in ALL_COMMANDS},
+        "http": dict(_http()),
         "chart": _chart(),
     }
 
@@ -247,6 +250,62 @@ def _metrics() -> Iterator[tuple[str, Surface]]:
         yield name, {"kind": kind}
 
 
+# --- HTTP
+
+
+def _http() -> Iterator[tuple[str, Surface]]:
+    """Yields each route with each of its methods, and each JSON schema."""
+    document = openapi_document()
+    for path, methods in document["paths"].items():
+        for method, operation in methods.items():
+            if method != "parameters":
+                described = _of_operation(operation, methods.get("parameters", ()))
+                yield f"{method.upper()} {path}", described
+    for name, schema in document["components"]["schemas"].items():
+        yield name, _of_schema(schema)
+
+
+def _of_operation(operation: Surface, shared_parameters: list[Surface]) -> Surface:
+    return {
+        "name": operation["operationId"],
+        "options": {
+            f"{each['in']} {each['name']}": {
+                "required": each.get("required", False),
+                **_of_schema(each["schema"]),
+            }
+            for each in (*shared_parameters, *operation["parameters"])
+        },
+        "body": dict.fromkeys(operation.get("requestBody", {}).get("content", ()), _SOME),
+        "responses": {
+            status: dict.fromkeys(response.get("headers", ()), _SOME)
+            for status, response in operation["responses"].items()
+        },
+    }
+
+
+def _of_schema(schema: Surface) -> Surface:
+    """Returns the types, the listed values and the fields that any form of `schema` allows."""
+    forms = schema.get("oneOf") or schema.get("anyOf") or [schema]
+    fields = {
+        name: {"required": all(name in each.get("required", ()) for each in forms)}
+        | _of_schema(field)
+        for form in forms
+        for name, field in form.get("properties", {}).items()
+    }
+    return {
+        "types": sorted({name for form in forms for name in _type_names(form)}),
+        "choices": [value for form in forms for value in form.get("enum", ())],
+        "options": fields,
+    }
+
+
+def _type_names(schema: Surface) -> list[str]:
+    if "items" in schema:
+        return [f"{name}[]" for name in _type_names(schema["items"])]
+    names = schema.get("type") or schema.get("$ref") or "string"
+    return names if isinstance(names, list) else [names.rpartition("/")[2]]
+
+
 # --- the Helm chart
 
 
@@ -281,7 +340,7 @@ def _breaks(place: str, before: Any, now: Any) -> Iterator[str]:
                 yield f"{place}: {name} is gone"
         if place.endswith(" options"):
             yield from _new_required_options(place, before, now)
-    elif isinstance(before, list) and place.endswith((" flags", " bases", " choices", " labels")):
+    elif isinstance(before, list) and place.endswith(_GROWING_LISTS):
         yield from (f"{place}: {name} is gone" for name in before if name not in now)
     elif place.endswith(" arguments") and before and now in _with_wider_last(before):
         return

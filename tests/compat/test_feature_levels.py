@@ -1,4 +1,4 @@
-"""A log entry that released nodes cannot decode waits for a feature level that they lack."""
+"""A log entry that installed nodes cannot decode waits for a feature level that they lack."""
 
 import pytest
 
@@ -6,16 +6,26 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.codec.change import ACTIONS
 from kvstore.codec.command import OPERATIONS
 
-# What the last release knows: 0.8.0. Change these only when you record a release.
-RELEASED_LEVEL = 6
-RELEASED_ACTIONS = {*range(1, 6)}
-RELEASED_OPERATIONS = {*range(1, 16), *range(20, 24)}
+# What each feature level adds. Add rows, and never change one: any commit that has a version may
+# be installed, and its nodes stop at an entry that they cannot decode.
+ADDED = {
+    0: {"actions": {1, 2, 3, 4, 5}, "operations": {1, 2, 3, 4, 5, 6}},
+    1: {"operations": {7, 8, 9, 10, 11, 12}},
+    2: {"operations": {13, 14, 15, 20}},
+    3: {"operations": {21}},
+    4: {"operations": {22, 23}},
+    5: {},
+    6: {},
+    7: {},
+}
 
 
-@pytest.mark.parametrize(
-    ("table", "released"), [(ACTIONS, RELEASED_ACTIONS), (OPERATIONS, RELEASED_OPERATIONS)]
-)
-def test_only_released_operations_have_a_released_feature_level(table, released):
-    allowed = {number for number, row in table.items() if row.level <= RELEASED_LEVEL}
-    assert allowed == released, "a new operation needs a new feature level: see CONTRIBUTING.md"
-    assert all(row.level <= LEVEL for row in table.values())
+def test_the_commit_that_adds_a_feature_level_closes_it():
+    assert list(ADDED) == list(range(LEVEL + 1)), "list what the new level adds"
+
+
+@pytest.mark.parametrize(("kind", "table"), [("actions", ACTIONS), ("operations", OPERATIONS)])
+def test_a_closed_feature_level_gains_no_operation(kind, table):
+    closed = {number: level for level, added in ADDED.items() for number in added.get(kind, ())}
+    found = {number: row.level for number, row in table.items()}
+    assert found == closed, "a new operation needs a new feature level: see CONTRIBUTING.md"

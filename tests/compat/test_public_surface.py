@@ -48,6 +48,9 @@ def test_additions_are_not_reported_as_breaking_changes(today: dict[str, Any]) -
     later["python"]["Transaction"]["members"]["put"] = {"await": False, "call": put}
     later["redis"]["PAINT"] = {"arity": 2}
     later["redis"]["GET"]["arity"] = -2
+    later["http"]["PATCH /v1/key"] = later["http"]["PUT /v1/key"]
+    later["http"]["GET /v1/kv"]["options"]["query colour"] = {"required": False}
+    later["http"]["Put"]["options"]["ttl"]["types"].append("boolean")
     later["chart"]["defaults"]["redis"]["colour"] = "red"
     assert list(breaks(today, later)) == []
 
@@ -77,6 +80,12 @@ def test_additions_are_not_reported_as_breaking_changes(today: dict[str, Any]) -
         (("redis", "LPUSH"), None, "redis: LPUSH is gone"),
         (("redis", "SET", "arity"), 3, "SET arity: -3 became 3"),
         (("redis", "GET", "arity"), -3, "GET arity: 2 became -3"),
+        (("http", "HEAD /v1/key"), None, "http: HEAD /v1/key is gone"),
+        (("http", "GET /v1/kv", "options", "query limit"), None, "query limit is gone"),
+        (("http", "PUT /v1/key", "responses", "204", "ETag"), None, "204: ETag is gone"),
+        (("http", "Item", "options", "etag"), None, "Item options: etag is gone"),
+        (("http", "Put", "options", "ttl", "types"), ["string"], "ttl types: number is gone"),
+        (("http", "Put", "options", "colour"), {"required": True}, "colour is new and required"),
         (("chart", "defaults", "backup", "keep"), 3, "backup keep: 7 became 3"),
         (("chart", "accepted", "redis", "port"), None, "accepted redis: port is gone"),
         (("settings", "flags"), [], "flags: --partitions is gone"),

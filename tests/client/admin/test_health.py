@@ -121,3 +121,9 @@ def test_removing_a_dead_node_is_advised_only_if_another_can_take_its_replicas()
         .more[1]
         .endswith("back: kvstore node remove n2 --dead")
     )
+
+
+def test_releases_of_one_feature_level_are_compared_by_number() -> None:
+    versions = {"n1": "0.10.0", "n2": "0.9.0", "n3": "0.10.0"}
+    about = {name: {"level": 7, "version": version} for name, version in versions.items()}
+    assert cluster_of(about=about).older_nodes == ("n2",)
