@@ -59,7 +59,7 @@ class Application:
         self._routes: dict[bytes, dict[str, Handler]] = {
             KEY_PATH: _ON_KEY,
             b"/v1/key": _ON_KEY,
-            b"/v1/kv": {"GET": list_keys},
+            b"/v1/kv": {"GET": list_keys, "HEAD": list_keys},
             b"/v1/txn": {"POST": run_transaction},
             WATCH_PATH: {"GET": partial(watch_keys, self.stopping)},
         }
@@ -112,14 +112,8 @@ class Application:
         _check_nothing_is_ignored(exchange, is_on_key=route is _ON_KEY)
         if exchange.declared_bytes != 0 and exchange.method not in ("PUT", "POST"):
             await _check_body_is_empty(exchange)
-        login = await self.logins.acquire(exchange.headers.get("authorization"))
-        try:
-            return await route[exchange.method](exchange, login)
-        except Exception as problem:
-            self.logins.on_failure(login, problem)
-            raise
-        finally:
-            self.logins.release(login)
+        handler = partial(route[exchange.method], exchange)
+        return await self.logins.run(exchange.headers.get("authorization"), handler)
 
 
 def _check_method(exchange: Exchange, methods: Collection[str]) -> None:
@@ -149,6 +143,10 @@ def _check_nothing_is_ignored(exchange: Exchange, *, is_on_key: bool) -> None:
                 raise InvalidArgument(f"{name} is not supported: use If-Match or If-None-Match")
         elif name == "idempotency-key" and exchange.method not in ("GET", "HEAD"):
             raise InvalidArgument(f"{name} is not supported: use If-Match to write at most once")
+        elif name == "content-type" and exchange.method in ("PUT", "POST"):
+            if "multipart/form-data" in value.lower():
+                advice = "send the plain body, as `curl -T FILE` or `curl --data-binary` does"
+                raise InvalidArgument(f"a form upload is not supported: {advice}")
         elif name in ("content-range", "content-encoding", "transfer-encoding"):
             if value.lower() in ("identity", "chunked"):
                 continue

@@ -80,10 +80,29 @@ class ReadQuota:
     def __init__(self, size: int, what: str, timeout_s: float) -> None:
         self._shared = Quota(size, what, timeout_s)
         self._spares = [Quota(1, what, timeout_s) for _ in range(_SPARES)]
+        self._succeeded = 0
 
     @asynccontextmanager
-    async def turn(self, partition: int | None) -> AsyncIterator[None]:
-        """Holds a turn to read from `partition`, or from all partitions if it is None."""
+    async def turn(self, partition: int | None, *, is_patient: bool = False) -> AsyncIterator[None]:
+        """Holds a turn to read from `partition`, or from all partitions if it is None.
+
+        With `is_patient`, waits beyond the timeout for as long as the reads of others succeed.
+        """
+        while True:
+            succeeded = self._succeeded
+            try:
+                quota = await self._acquire(partition)
+                break
+            except ResourceExhausted:
+                if not is_patient or succeeded == self._succeeded:
+                    raise
+        try:
+            yield
+            self._succeeded += 1
+        finally:
+            quota.release(1)
+
+    async def _acquire(self, partition: int | None) -> Quota:
         quota = self._shared
         try:
             await quota.acquire(1, None if partition is None else _SPARE_AFTER_S)
@@ -92,10 +111,7 @@ class ReadQuota:
                 raise
             quota = self._spares[partition % _SPARES]
             await quota.acquire(1)
-        try:
-            yield
-        finally:
-            quota.release(1)
+        return quota
 
 
 class Capacity:
@@ -106,6 +122,8 @@ class Capacity:
         self._large_bodies = Quota(limits.LARGE_BODIES_BYTES_MAX, "large transfers", timeout_s)
         self.reads = ReadQuota(limits.READS_MAX, "reads", timeout_s)
         self.scans = ReadQuota(limits.SCANS_MAX, "listings", timeout_s)
+        self.watch_scans = ReadQuota(limits.SCANS_MAX - 1, "starts of watches", timeout_s)
+        """Watches queue here before they take one of `scans`, so that listings can pass them."""
         self.loads = Quota(limits.LOADS_MAX, "loads of watches", timeout_s)
         self.large_loads = Quota(limits.LARGE_LOADS_MAX, "large loads of watches", timeout_s)
         self.watches = Quota(connections_max // 2, "watches", 0)
@@ -117,6 +135,5 @@ class Capacity:
 
     @property
     def is_contended(self) -> bool:
-        """Whether the gateway needs memory that a stalled client may be holding."""
-        quotas = self._medium_bodies, self._large_bodies, self.loads, self.large_loads
-        return any(quota.waiting for quota in quotas)
+        """Whether the gateway needs memory that a stalled upload may be holding."""
+        return bool(self._medium_bodies.waiting or self._large_bodies.waiting)

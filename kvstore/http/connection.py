@@ -21,6 +21,8 @@ from kvstore.http.watch import WATCH_PATH
 
 _SLICE_BYTES: Final = 8 << 10
 """The parser gets this much at a time, because it has no limit of its own on headers."""
+_WITH_BODY: Final = (b"PUT", b"POST")
+_FRAMING: Final = frozenset((b"content-length", b"transfer-encoding"))
 _HEAD_TOO_LARGE: Final = (
     f"a request may have {limits.HEADERS_MAX} headers, and {limits.HEAD_BYTES_MAX} bytes of URL"
     " and headers"
@@ -38,7 +40,10 @@ class Connection(HttpToolsProtocol):
         super().__init__(config, state, app_state={})
         self._connections_max = connections_max
         self._stalled_s = 0.0
+        self._silent_s = 0.0
+        """How long the client has sent nothing at all."""
         self._is_receiving = True
+        self._is_in_body = False
         self._ignores_input = False
         self._head_bytes = 0
         """The bytes received since the last part of a body. Trailers count too."""
@@ -57,6 +62,7 @@ class Connection(HttpToolsProtocol):
     def data_received(self, data: bytes) -> None:
         """Parses `data`, and refuses a malformed or oversized request."""
         self._unset_keepalive_if_required()
+        self._silent_s = 0.0
         for start in range(0, len(data), _SLICE_BYTES):
             if not self._ignores_input:
                 self._parse(data[start : start + _SLICE_BYTES])
@@ -85,7 +91,8 @@ class Connection(HttpToolsProtocol):
         if len(headers) == len(self.headers):
             self._refuse(Refusal(400, "the gateway is not a proxy: use HTTP/1.1 without CONNECT"))
             return
-        line = b"%b %b HTTP/1.1" % (self.parser.get_method(), self.url)
+        version = self.parser.get_http_version().encode()
+        line = b"%b %b HTTP/%b" % (self.parser.get_method(), self.url, version)
         self.parser, self._head_bytes = httptools.HttpRequestParser(self), 0
         self._parse(b"\r\n".join((line, *headers, b"", rest)))
 
@@ -99,20 +106,36 @@ class Connection(HttpToolsProtocol):
             self._end_after_response()
             raise _Pipelined
         super().on_message_begin()
-        self._is_receiving, self._stalled_s = True, 0.0
+        self._is_receiving, self._is_in_body, self._stalled_s = True, False, 0.0
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        """Takes a header. Ignores a trailer, unless that would drop the condition of a write."""
+        if not self._is_in_body:
+            super().on_header(name, value)
+        elif name.lower().startswith(b"if-"):
+            raise Refusal(400, "a condition cannot be a trailer: send it as a header")
 
     def on_headers_complete(self) -> None:
         """Starts to serve the request."""
         self._check_head()
-        if b"#" in self.url:  # the parser would drop the rest
-            raise Refusal(400, "the URL has a fragment: write # as %23")
+        self._check_is_unambiguous()
         if not self.parser.should_upgrade():
             if self.parser.get_http_version() == "1.0":
                 self.app = self._serve_without_chunks
             super().on_headers_complete()
-            self._head_bytes = 0
+            self._is_in_body, self._head_bytes = True, 0
             if OVER_LIMIT in self.app_state:
                 self.cycle.keep_alive = False
+
+    def _check_is_unambiguous(self) -> None:
+        if b"#" in self.url:  # the parser would drop the rest
+            raise Refusal(400, "the URL has a fragment: write # as %23")
+        names = [name for name, _ in self.headers]
+        if names.count(b"host") > 1:
+            raise Refusal(400, "the request has several Host headers: send one")
+        is_old = self.parser.get_http_version() != "1.1"
+        if is_old and self.parser.get_method() in _WITH_BODY and _FRAMING.isdisjoint(names):
+            raise Refusal(400, "the body has no length: send Content-Length, or use HTTP/1.1")
 
     async def _serve_without_chunks(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serves HTTP/1.0, in which the end of the connection ends a stream."""
@@ -150,36 +173,38 @@ class Connection(HttpToolsProtocol):
         super().resume_writing()
         self._stalled_s = 0.0
 
-    def drop_if_stalled(self, passed_s: float, *, hurry_serving: bool, hurry_others: bool) -> bool:
+    def drop_if_stalled(self, passed_s: float, *, hurry_uploads: bool, hurry_others: bool) -> bool:
         """Counts `passed_s` against a client for which the gateway is waiting. Closes the
         connection at its timeout, and returns whether that has cut a request short.
 
-        The flags select the short timeout, for connections with and without a running request.
+        The flags add the short timeout, for uploads and for connections without a running request.
         """
         is_idle = not (self._is_receiving or self._is_serving)
-        if self.flow.write_paused or self.transport.is_closing():
-            timeout_s = limits.READER_TIMEOUT_S
-        elif is_idle:
-            timeout_s = limits.IDLE_TIMEOUT_S
-        elif self._is_receiving and not self._is_holding_back:
-            timeout_s = limits.SENDER_TIMEOUT_S
-        else:
-            self._stalled_s = 0.0
-            return False
-        if hurry_serving if self._is_serving else hurry_others:
-            timeout_s = limits.CONTENDED_TIMEOUT_S
         self._stalled_s += passed_s
-        if self._stalled_s <= timeout_s:
+        self._silent_s += passed_s
+        if self.flow.write_paused or self._has_unsent_end:
+            is_late = self._stalled_s > limits.READER_TIMEOUT_S
+        elif not self._is_serving:
+            timeout_s = limits.IDLE_TIMEOUT_S if is_idle else limits.SENDER_TIMEOUT_S
+            is_late = self._stalled_s > (limits.CONTENDED_TIMEOUT_S if hurry_others else timeout_s)
+        elif self._is_receiving and not self._is_holding_back:
+            is_silent = hurry_uploads and self._silent_s > limits.CONTENDED_TIMEOUT_S
+            is_late = is_silent or self._stalled_s > limits.SENDER_TIMEOUT_S
+        else:
+            self._stalled_s, self._silent_s, is_late = 0.0, 0.0, False
+        if not is_late:
             return False
         if self._is_receiving and self._is_serving:
             self._refuse(Refusal(408, "the body arrives too slowly: send the request again"))
         self.abort()
         return not is_idle
 
-    def shutdown(self) -> None:
-        """Closes the connection after its running request, even one that is still arriving."""
-        if self._is_serving or not (self._is_receiving or self.transport.is_closing()):
-            super().shutdown()
+    def retire(self, within: float = limits.CONTENDED_TIMEOUT_S) -> None:
+        """Makes the next response the last one. An idle connection stays open for a moment,
+        because a request may be on its way."""
+        super().retire(within)
+        if not (self._is_receiving or self._is_serving):
+            self._stalled_s = 0.0
 
     def abort(self) -> None:
         """Closes the connection at once."""
@@ -190,6 +215,11 @@ class Connection(HttpToolsProtocol):
     @property
     def _is_serving(self) -> bool:
         return bool(self.cycle) and not self.cycle.response_complete
+
+    @property
+    def _has_unsent_end(self) -> bool:
+        """Whether the client has yet to read the end of a finished response."""
+        return not self._is_serving and self.transport.get_write_buffer_size() > 0
 
     @property
     def _is_holding_back(self) -> bool:

@@ -16,7 +16,7 @@ from starlette.types import Receive, Scope, Send
 from kvstore import InvalidArgument
 from kvstore.http.capacity import Capacity
 from kvstore.http.limits import PIECE_BYTES, SMALL_BYTES, WAITING_UPLOADS_MAX
-from kvstore.http.responses import Refusal
+from kvstore.http.responses import NO_CACHE, Refusal
 
 _STRAY_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _DISCARD_S: Final = 1.0
@@ -60,28 +60,41 @@ class Exchange:
             found[name] = percent_decoded(value)
         return found
 
-    async def body(self, bytes_max: int, what: str) -> bytes:
-        """Reads the request's body, which errors call `what`. Raises ClientDisconnect."""
+    async def body(
+        self, bytes_max: int, what: str, fetch_limit: Callable[[], Awaitable[int]] | None = None
+    ) -> bytes:
+        """Reads the request's body, which errors call `what`. Raises ClientDisconnect.
+
+        If the body exceeds `bytes_max`, the result of `fetch_limit` replaces that limit.
+        """
+
+        async def admit(size: int) -> None:
+            nonlocal bytes_max
+            if size > bytes_max and fetch_limit is not None:
+                bytes_max = await fetch_limit()
+            if size > bytes_max:
+                raise Refusal(413, f"{what} may have at most {bytes_max} bytes")
+            if size > max(SMALL_BYTES, self._held_bytes):
+                await self._hold_upload(self.declared_bytes or bytes_max)
+
         chunks: list[bytes] = []
         size = self.declared_bytes or 0
-        await self._admit_upload(size, bytes_max, what)
+        await admit(size)
         async with aclosing(Request(self._scope, self._receive).stream()) as stream:
             async for chunk in stream:
                 chunks.append(chunk)
                 if self.declared_bytes is None:
                     size += len(chunk)
-                    await self._admit_upload(size, bytes_max, what)
+                    await admit(size)
         self._has_unread_body = False
         return b"".join(chunks)
 
-    async def _admit_upload(self, size: int, bytes_max: int, what: str) -> None:
-        if size > bytes_max:
-            raise Refusal(413, f"{what} may have at most {bytes_max} bytes")
-        if size > SMALL_BYTES and not self._held_bytes:
-            quota = self.capacity.bodies(needed := self.declared_bytes or bytes_max)
-            if quota.waiting >= WAITING_UPLOADS_MAX:
-                raise quota.busy_error()
-            await self._hold(needed)
+    async def _hold_upload(self, size: int) -> None:
+        self.release()
+        quota = self.capacity.bodies(size)
+        if quota.waiting >= WAITING_UPLOADS_MAX:
+            raise quota.busy_error()
+        await self._hold(size)
 
     async def wait_for_disconnect(self) -> None:
         """Returns when the client has gone."""
@@ -120,7 +133,7 @@ class Exchange:
         """Sends a whole response."""
         if self._has_unread_body:
             await self._discard_body(response)
-        await self.begin(response.status_code, response.raw_headers)
+        await self.begin(response.status_code, [NO_CACHE, *response.raw_headers])
         if len(response.body) <= SMALL_BYTES:
             await self.end(response.body)
         else:

@@ -43,14 +43,18 @@ async def put_key(exchange: Exchange, login: Login) -> Response:
     """Stores the body, and responds with its ETag."""
     key, parameters = _key_and_parameters(exchange, "ttl")
     options = _write_condition(exchange, login)
-    if (ttl := parameters.get("ttl")) is not None:
+    if (ttl := parameters.get("ttl")) == b"keep":
+        options["keep_ttl"] = True
+    elif ttl is not None:
         if not _SECONDS.fullmatch(ttl):
-            raise InvalidArgument("ttl must be a number of seconds, such as 60 or 0.5")
+            raise InvalidArgument("ttl must be a number of seconds, such as 60 or 0.5, or keep")
         options["ttl"] = float(ttl)
-    if exchange.declared_bytes is None or exchange.declared_bytes > login.value_bytes_max:
-        # `kvstore configure` may have raised the limit.
+
+    async def fetch_limit() -> int:  # `kvstore configure` may have raised it
         login.value_bytes_max = (await login.client.cluster_map()).settings.value_bytes_max
-    value = await exchange.body(login.value_bytes_max, "a value in this cluster")
+        return login.value_bytes_max
+
+    value = await exchange.body(login.value_bytes_max, "a value in this cluster", fetch_limit)
     try:
         revision = await login.client.put(key, value, **options)
     except ConditionFailed as problem:

@@ -33,6 +33,9 @@ LARGE_LOAD_BYTES: Final = 1 << 20
 LARGE_LOAD_KEYS: Final = 2000
 LOGINS_MAX: Final = 32
 
+OUTAGE_S: Final = 8.0
+"""The cluster counts as unreachable after this long without a read. A failover takes less."""
+
 # How long the gateway waits for a client.
 SENDER_TIMEOUT_S: Final = 10.0
 """For the headers of a request, and for each `SMALL_BYTES` of its body."""
@@ -42,4 +45,7 @@ PIECE_BYTES: Final = 64 << 10
 IDLE_TIMEOUT_S: Final = 75
 """Longer than the 60 s for which common proxies reuse an idle connection."""
 CONTENDED_TIMEOUT_S: Final = 2.0
-"""Replaces the other timeouts while requests lack connections or memory."""
+"""For a silent client while requests lack connections or memory, or the gateway stops.
+
+It never applies to a reader: TCP hides the progress of a slow reader for seconds at a time.
+"""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager, aclosing
+from contextlib import aclosing
 from typing import Any
 
 from starlette.responses import Response
@@ -19,7 +19,8 @@ from kvstore.http.responses import encode_json
 
 async def list_keys(exchange: Exchange, login: Login) -> Response:
     """Responds with one page of keys, and with the cursor of the next page if there is one."""
-    parameters = exchange.parameters("prefix", "limit", "cursor", "separator")
+    given = exchange.parameters("prefix", "limit", "cursor", "separator")
+    parameters = {name: text for name, text in given.items() if text}  # libraries send "" for none
     limit, cursor = _limit(parameters.get("limit")), parameters.get("cursor")
     arguments: dict[str, Any] = {
         "prefix": parameters.get("prefix"),
@@ -33,21 +34,16 @@ async def list_keys(exchange: Exchange, login: Login) -> Response:
         return login.client.scan_records(**arguments)
 
     async def read() -> Response:
-        async with (
-            scan_turn(exchange, login, parameters.get("prefix", b"")),
-            aclosing(scan()) as entries,
-        ):
+        partition = partition_of_prefix(parameters.get("prefix", b""), login)
+        async with exchange.capacity.scans.turn(partition), aclosing(scan()) as entries:
             return Response(await _page(entries, limit, login), media_type="application/json")
 
     return await exchange.within_memory(read)
 
 
-def scan_turn(exchange: Exchange, login: Login, prefix: bytes) -> AbstractAsyncContextManager[None]:
-    """Returns a turn to scan `prefix`, which is in one partition if it has a hash tag."""
-    has_tag = routing_key(prefix) != prefix
-    return exchange.capacity.scans.turn(
-        partition_for(prefix, login.partitions) if has_tag else None
-    )
+def partition_of_prefix(prefix: bytes, login: Login) -> int | None:
+    """Returns the partition of a prefix that has a hash tag; None for any other prefix."""
+    return partition_for(prefix, login.partitions) if routing_key(prefix) != prefix else None
 
 
 def encode_item(key: bytes, value: bytes, etag: str) -> bytes:

@@ -1,12 +1,14 @@
-"""Keeps one kvstore client for each bearer token, so that the nodes check every permission."""
+"""Keeps one kvstore client for each token, so that the nodes check every permission."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import random
+from base64 import b64decode
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from kvstore import (
     AsyncClient,
@@ -17,6 +19,7 @@ from kvstore import (
     Unauthenticated,
     Unavailable,
 )
+from kvstore.cluster.partition.map import ClusterMap
 from kvstore.http.capacity import Quota
 from kvstore.http.etags import ETags
 from kvstore.http.limits import LOGINS_MAX, TOKENS_MAX
@@ -24,10 +27,16 @@ from kvstore.security.access import hash_token
 
 ClientFactory = Callable[[str | None], AsyncClient]
 """Returns a new client that sends the token, if one is given, and has no other credentials."""
+FirstMap = Callable[[AsyncClient], Awaitable[ClusterMap]]
+"""Connects a new client, and returns the cluster map that the client has received."""
+T = TypeVar("T")
 
 _REFUSAL_KEPT_S: Final = 1.0
 _RECHECK_TIMEOUT_S: Final = 2.0
-_SEND_A_TOKEN: Final = "send `Authorization: Bearer TOKEN`, with a token of `kvstore user token`"  # noqa: S105 - advice
+_LOGIN_REQUIRED: Final = (
+    "a login is required: send a whole token of `kvstore user token` as `Authorization: Bearer"
+    " TOKEN`, or as the password of Basic authentication"
+)
 
 
 @dataclass(slots=True)
@@ -38,6 +47,7 @@ class Login:
     client: AsyncClient
     etags: ETags
     partitions: int
+    key_bytes_max: int
     value_bytes_max: int
     requests: int = 0
     is_being_checked: bool = False
@@ -46,11 +56,18 @@ class Login:
 class Logins:
     """Opens, shares and replaces logins. The token None stands for anonymous requests."""
 
-    def __init__(self, connect: ClientFactory, timeout_s: float, *, allows_anonymous: bool) -> None:
+    def __init__(
+        self,
+        connect: ClientFactory,
+        first_map: FirstMap,
+        timeout_s: float,
+        *,
+        allows_anonymous: bool,
+    ) -> None:
         self._connect = connect
+        self._first_map = first_map
         self._allows_anonymous = allows_anonymous
         self._logins: dict[str | None, Login] = {}
-        """The least recently used login comes first."""
         self._attempts: dict[str | None, asyncio.Task[KVStoreError | None]] = {}
         """Attempts to log in that are running, or that the cluster has just refused."""
         self._turns = Quota(LOGINS_MAX, "logins", timeout_s)
@@ -68,21 +85,22 @@ class Logins:
                 return False
         return True
 
-    async def acquire(self, authorization: str | None) -> Login:
-        """Returns the login for an Authorization header. Call `release` afterwards."""
-        token = None if authorization is None else _bearer_token(authorization)
-        while (login := self._logins.pop(token, None)) is None:
+    async def run(self, authorization: str | None, work: Callable[[Login], Awaitable[T]]) -> T:
+        """Runs `work` with the login for an Authorization header."""
+        token = None if authorization is None else _token_in(authorization)
+        while (login := self._logins.get(token)) is None:
             await self._log_in(token)
-        self._logins[token] = login
         login.requests += 1
-        return login
+        try:
+            return await work(login)
+        except Exception as problem:
+            self._on_failure(login, problem)
+            raise
+        finally:
+            login.requests -= 1
+            self._close_if_unused(login)
 
-    def release(self, login: Login) -> None:
-        """Records the end of a request."""
-        login.requests -= 1
-        self._close_if_unused(login)
-
-    def on_failure(self, login: Login, problem: Exception) -> None:
+    def _on_failure(self, login: Login, problem: Exception) -> None:
         """Drops a login whose token was revoked, and checks one that may have lost its cluster."""
         if isinstance(problem, Unauthenticated):
             self._drop(login)
@@ -118,7 +136,7 @@ class Logins:
                     await self._add(token)
         except Unauthenticated as problem:
             is_refused = True
-            return problem if token else Unauthenticated(f"a login is required: {_SEND_A_TOKEN}")
+            return problem if token else Unauthenticated(_LOGIN_REQUIRED)
         except KVStoreError as problem:
             return problem
         finally:
@@ -131,7 +149,7 @@ class Logins:
     async def _add(self, token: str | None) -> None:
         client = self._connect(token)
         try:
-            cluster = await client.cluster_map()
+            cluster = await self._first_map(client)
             if token is None and not self._allows_anonymous:
                 raise PermissionDenied(
                     "the cluster no longer requires a login; restart the gateway with"
@@ -141,17 +159,19 @@ class Logins:
         except BaseException:
             await client.aclose()
             raise
-        etags, size = ETags.of_cluster(cluster.cluster_id), cluster.settings.value_bytes_max
-        self._logins[token] = Login(token, client, etags, len(cluster.partitions), size)
+        etags, settings = ETags.of_cluster(cluster.cluster_id), cluster.settings
+        sizes = settings.key_bytes_max, settings.value_bytes_max
+        self._logins[token] = Login(token, client, etags, len(cluster.partitions), *sizes)
 
     def _make_room(self) -> None:
+        """Drops a random idle login. If tokens take turns, the oldest is the one needed next."""
         if len(self._logins) < TOKENS_MAX:
             return
-        for login in self._logins.values():
-            if not login.requests:
-                self._drop(login)
-                return
-        raise ResourceExhausted(f"{TOKENS_MAX} different tokens are in use here: try again later")
+        idle = [login for login in self._logins.values() if not login.requests]
+        if not idle:
+            advice = "try again later"
+            raise ResourceExhausted(f"{TOKENS_MAX} different tokens are in use here: {advice}")
+        self._drop(random.choice(idle))
 
     async def _drop_if_cluster_replaced(self, login: Login) -> None:
         """Drops all logins of a cluster if none of its nodes responds, and another cluster does."""
@@ -181,8 +201,16 @@ class Logins:
         return task
 
 
-def _bearer_token(authorization: str) -> str:
+def _token_in(authorization: str) -> str | None:
+    """Returns the bearer token or Basic password, if it has the form of a kvstore token.
+
+    Other credentials belong to a proxy, which passes the header on.
+    """
+    secret = ""
     match authorization.split():
-        case [scheme, token] if scheme.lower() == "bearer" and hash_token(token) is not None:
-            return token
-    raise Unauthenticated(f"the Authorization header is malformed: {_SEND_A_TOKEN}")
+        case [scheme, token] if scheme.lower() == "bearer":
+            secret = token
+        case [scheme, pair] if scheme.lower() == "basic":
+            with suppress(ValueError):
+                secret = b64decode(pair).partition(b":")[2].decode().strip()
+    return None if hash_token(secret) is None else secret

@@ -4,20 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kvstore import KVStoreError
+from kvstore.http.readiness import Readiness
 from kvstore.http.server import HttpServer
 from kvstore.system.exposition import MetricKind, MetricValue, metric_lines
 
 
-async def outage_reason(server: HttpServer) -> str:
+async def outage_reason(server: HttpServer, readiness: Readiness) -> str:
     """Returns why the gateway is not ready; empty if it is."""
     if not server.is_listening:
         return "stopping" if server.app.stopping.is_set() else "starting"
-    try:
-        await server.app.logins.cluster_allows_anonymous()
-    except KVStoreError as problem:
-        return f"the cluster does not answer: {problem}"
-    return ""
+    return await readiness.outage_reason()
 
 
 def metrics(server: HttpServer) -> Iterator[str]:

@@ -11,7 +11,7 @@ Json = dict[str, Any]
 
 _STRING: Final = {"type": "string"}
 _NOT_EMPTY: Final = {"type": "string", "minLength": 1}
-_TTL: Final = {"type": "number", "exclusiveMinimum": 0}
+_TTLS: Final = [{"type": "number", "exclusiveMinimum": 0}, {"type": "string", "enum": ["keep"]}]
 _ETAG: Final = {"type": "string", "pattern": f"^{ETAG_PATTERN}$"}
 _WITH_ETAG: Final = {"headers": {"ETag": {"required": True, "schema": _ETAG}}}
 _VALUE: Final = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
@@ -52,19 +52,23 @@ def openapi_document() -> Json:
     applied = {"204": {"description": "All conditions held, and all writes were applied."}}
     transaction = _operation("transact", "Write keys atomically", [], applied, *_WRITE_ERRORS)
     transaction["requestBody"] = {"required": True, "content": _json("Transaction")}
+    listing = _operation("listKeys", "List keys", [prefix, *paging], page, 503)
     return {
         "openapi": "3.1.0",
         "info": {"title": "kvstore", "version": "1"},
-        "security": [{}, {"token": []}],
+        "security": [{}, {"token": []}, {"tokenAsPassword": []}],
         "paths": {
             "/v1/key": _on_key("Key", "query", "Any key, percent-encoded."),
             "/v1/kv/{key}": _on_key("Path", "path", "A key without empty, . or .. segments."),
-            "/v1/kv": {"get": _operation("listKeys", "List keys", [prefix, *paging], page, 503)},
+            "/v1/kv": {"get": listing, "head": _head(listing, "headKeys", "Check a listing")},
             "/v1/watch": {"get": _operation("watch", "Follow keys", [prefix], events)},
             "/v1/txn": {"post": transaction},
         },
         "components": {
-            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+            "securitySchemes": {
+                "token": {"type": "http", "scheme": "bearer"},
+                "tokenAsPassword": {"type": "http", "scheme": "basic"},
+            },
             "schemas": _schemas(),
             "responses": {
                 str(status): {"description": text, "content": _json("Problem", "problem+json")}
@@ -79,7 +83,7 @@ def _on_key(noun: str, place: str, text: str) -> Json:
     match = _parameter("If-Match", "The key's ETag, or * if it must exist.", condition, "header")
     cached = _parameter("If-None-Match", "The ETag of a cached value.", condition, "header")
     absent = _parameter("If-None-Match", "The key must not exist.", {"enum": ["*"]}, "header")
-    ttl = _parameter("ttl", "The key expires after this many seconds.", _TTL)
+    ttl = _parameter("ttl", "Seconds until the key expires, or keep its TTL.", {"oneOf": _TTLS})
     found = {
         "200": {"description": "The value.", "content": _VALUE, **_WITH_ETAG},
         "304": {"description": "The cached value is current.", **_WITH_ETAG},
@@ -87,10 +91,11 @@ def _on_key(noun: str, place: str, text: str) -> Json:
     stored = {"204": {"description": "The value is stored.", **_WITH_ETAG}}
     deleted = {"204": {"description": "The key was deleted, or did not exist."}}
     put = _operation(f"put{noun}", "Write a key", [ttl, match, absent], stored, *_WRITE_ERRORS)
+    get = _operation(f"get{noun}", "Read a key", [match, cached], found, 404, 412, 503)
     return {
         "parameters": [{**_parameter("key", text, _NOT_EMPTY, place), "required": True}],
-        "get": _operation(f"get{noun}", "Read a key", [match, cached], found, 404, 412, 503),
-        "head": _operation(f"head{noun}", "Read an ETag", [match, cached], found, 404, 412, 503),
+        "get": get,
+        "head": _head(get, f"head{noun}", "Read an ETag"),
         "put": {**put, "requestBody": {"content": _VALUE}},
         "delete": _operation(f"delete{noun}", "Delete a key", [match], deleted, 409, 412, 503, 504),
     }
@@ -119,7 +124,7 @@ def _schemas() -> Json:
             {"items": {"type": "array", "items": _reference("Item")}, "cursor": cursor}
         ),
         "Condition": {"oneOf": [_object({"key": data, name: tests[name]}) for name in tests]},
-        "Put": _object({"key": data, "value": data}, ttl=_TTL),
+        "Put": _object({"key": data, "value": data}, ttl={"oneOf": [*_TTLS, {"type": "null"}]}),
         "Delete": _object({"key": data}),
         "Transaction": _object({}, **lists),
         "Problem": _object({**problem, "outcome": {"enum": ["not applied", "unknown"]}}),
@@ -130,6 +135,17 @@ def _operation(name: str, text: str, parameters: list[Json], results: Json, *err
     statuses = map(str, sorted((*_COMMON_ERRORS, *errors)))
     responses = results | {status: _reference(status, "responses") for status in statuses}
     return {"operationId": name, "summary": text, "parameters": parameters, "responses": responses}
+
+
+def _head(get: Json, name: str, text: str) -> Json:
+    """Returns the HEAD operation that belongs to `get`. None of its responses has a body."""
+    responses = {
+        status: {"description": _ERRORS[int(status)]}
+        if "$ref" in response
+        else {field: value for field, value in response.items() if field != "content"}
+        for status, response in get["responses"].items()
+    }
+    return get | {"operationId": name, "summary": text, "responses": responses}
 
 
 def _parameter(name: str, text: str, schema: Json = _STRING, place: str = "query") -> Json:

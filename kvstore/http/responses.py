@@ -20,12 +20,13 @@ from kvstore import (
 )
 
 COMMON_HEADERS: Final = [
-    (b"cache-control", b"private, no-cache"),
     (b"x-content-type-options", b"nosniff"),
     (b"content-security-policy", b"sandbox; default-src 'none'"),
     (b"cross-origin-resource-policy", b"same-origin"),
 ]
-"""Keep caches from serving old values, and browsers from running or embedding values."""
+"""Keep browsers from running or embedding values."""
+NO_CACHE: Final = (b"cache-control", b"private, no-cache")
+"""Keeps caches from serving old values."""
 _STATUSES: Final = {
     InvalidArgument: 400,
     Unauthenticated: 401,
@@ -50,8 +51,12 @@ class Refusal(KVStoreError):
 
 
 def encode_json(value: object) -> bytes:
-    """Returns `value` as one line of JSON, without a line break."""
-    return _ENCODER.encode(value).encode(errors="replace")
+    """Returns `value` as one line of JSON, even for a reader that uses `str.splitlines`."""
+    text = _ENCODER.encode(value)
+    if not text.isascii():
+        for line_break in "\x85\u2028\u2029":
+            text = text.replace(line_break, f"\\u{ord(line_break):04x}")
+    return text.encode(errors="replace")
 
 
 def problem_response(problem: Exception) -> Response:

@@ -56,6 +56,8 @@ def _parse(body: bytes, etags: ETags) -> tuple[list[Compare], list[Put | Delete]
 def _items(document: Fields, name: str, *known: str) -> Iterator[tuple[str, bytes, Fields]]:
     """Yields for each item of the list `name` its place for errors, its key, and its fields."""
     items = document.get(name, [])
+    if items is None and name != "if":  # conditions that are missing by mistake would overwrite
+        return
     if not isinstance(items, list) or len(items) > TRANSACTION_ITEMS_MAX:
         raise ValueError(f'"{name}" must be a list of at most {TRANSACTION_ITEMS_MAX} objects')
     for number, item in enumerate(items):
@@ -72,13 +74,17 @@ def _pop_bytes(fields: Fields, place: str, name: str) -> bytes:
 
 def _put(place: str, key: bytes, fields: Fields) -> Put:
     ttl, ttl_max = fields.get("ttl"), TTL_MS_MAX // 1000
-    if "ttl" in fields and not (type(ttl) in (int, float) and 0 < fields["ttl"] <= ttl_max):
-        raise ValueError(f"{place}.ttl must be a number of seconds above 0, and at most {ttl_max}")
-    return Put(key, _pop_bytes(fields, place, "value"), ttl=ttl)
+    value = _pop_bytes(fields, place, "value")
+    if ttl == "keep":
+        return Put(key, value, keep_ttl=True)
+    if ttl is not None and not (type(ttl) in (int, float) and 0 < ttl <= ttl_max):
+        seconds = f"a number of seconds above 0 and at most {ttl_max}"
+        raise ValueError(f'{place}.ttl must be {seconds}, or "keep"')
+    return Put(key, value, ttl=ttl)
 
 
 def _comparisons(place: str, key: bytes, fields: Fields, etags: ETags) -> list[Compare]:
-    match list(fields.items()):
+    match [each for each in fields.items() if each[1] is not None] or list(fields.items()):
         case [("exists", bool(exists))]:
             return [Compare.exists(key) if exists else Compare.absent(key)]
         case [("value", text)]:  # an absent key would compare as the empty value

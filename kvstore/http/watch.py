@@ -17,14 +17,15 @@ from typing import Final
 from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
-from kvstore import AsyncWatch, Change, ClientClosed, HistoryGone, ResourceExhausted
+from kvstore import AsyncWatch, Change, ClientClosed, HistoryGone, ResourceExhausted, Unavailable
 from kvstore.codec.text import to_json
 from kvstore.http.backlog import CHANGE_OVERHEAD_BYTES, Backlog
 from kvstore.http.capacity import Quota
 from kvstore.http.exchange import Exchange
 from kvstore.http.limits import LARGE_LOAD_BYTES, LARGE_LOAD_KEYS, SMALL_BYTES
-from kvstore.http.listing import encode_item, scan_turn
+from kvstore.http.listing import encode_item, partition_of_prefix
 from kvstore.http.logins import Login
+from kvstore.http.probes import partition_probes, succeed
 from kvstore.http.responses import encode_json
 
 WATCH_PATH: Final = b"/v1/watch"
@@ -35,6 +36,8 @@ _VALUE_PIECE_BYTES: Final = 24 << 10
 """A multiple of 3, so that the pieces need no padding in base64."""
 _HEADERS: Final = [
     (b"content-type", b"text/event-stream; charset=utf-8"),
+    # Without `no-transform`, a proxy that compresses holds the events back.
+    (b"cache-control", b"private, no-cache, no-transform"),
     (b"x-accel-buffering", b"no"),
     (b"connection", b"close"),
 ]
@@ -99,24 +102,33 @@ class _EventStream:
             await stack.enter_async_context(watch)
             await _begin(self._exchange)
             await self._exchange.write(_event(b"reset"))
+            sent_s = time.monotonic()
             while watch.is_in_snapshot:
-                await self._send(await watch.take(wait_s=_LOAD_POLL_S))
+                if changes := await watch.take(wait_s=_LOAD_POLL_S):
+                    await self._send(changes)
+                elif time.monotonic() - sent_s < HEARTBEAT_S:
+                    continue
+                else:
+                    await self._send_heartbeat()
+                sent_s = time.monotonic()
             await self._exchange.write(_event(b"synced"))
 
     async def _load_quota(self) -> Quota | None:
         """Returns the quota that suits the size of the present keys; None if they are small."""
         scan = self._login.client.scan(prefix=self._prefix, limit=LARGE_LOAD_KEYS)
         size = count = 0
-        async with scan_turn(self._exchange, self._login, self._prefix), aclosing(scan):
+        capacity = self._exchange.capacity
+        partition = partition_of_prefix(self._prefix, self._login)
+        async with (
+            capacity.watch_scans.turn(partition, is_patient=True),
+            capacity.scans.turn(partition),
+            aclosing(scan),
+        ):
             async for key, value in scan:
                 size, count = size + len(key) + len(value), count + 1
                 if size >= LARGE_LOAD_BYTES or count == LARGE_LOAD_KEYS:
-                    return self._exchange.capacity.large_loads
-        return (
-            self._exchange.capacity.loads
-            if size + count * CHANGE_OVERHEAD_BYTES > SMALL_BYTES
-            else None
-        )
+                    return capacity.large_loads
+        return capacity.loads if size + count * CHANGE_OVERHEAD_BYTES > SMALL_BYTES else None
 
     async def _follow(self, watch: AsyncWatch[bytes]) -> None:
         """Sends changes until `watch` fails, and raises its error."""
@@ -149,8 +161,13 @@ class _EventStream:
             async with asyncio.timeout(HEARTBEAT_S):
                 await self._has_news.wait()
         except TimeoutError:
-            await self._login.client.cluster_map()  # raises if the gateway is cut off
-            await self._exchange.write(b":\n\n")
+            await self._send_heartbeat()
+
+    async def _send_heartbeat(self) -> None:
+        """Tells the client that the watch is alive. Raises Unavailable if it is cut off."""
+        if not await succeed(partition_probes(self._login, self._prefix), 1):
+            raise Unavailable("the gateway reaches no partition of this watch: connect again")
+        await self._exchange.write(b":\n\n")
 
     async def _send(self, changes: list[Change[bytes]]) -> None:
         unsent = b""

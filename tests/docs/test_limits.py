@@ -154,7 +154,7 @@ HTTP_LIMITS = {
     "time to send": http.SENDER_TIMEOUT_S,
     "time to read": http.READER_TIMEOUT_S,
     "time between": http.IDLE_TIMEOUT_S,
-    "these times": http.CONTENDED_TIMEOUT_S,
+    "silence": http.CONTENDED_TIMEOUT_S,
 }
 SECONDS = {"minutes": 60, "hour": 3600, "hours": 3600, "days": 86_400}
 EXPIRIES_S = {

@@ -5,11 +5,13 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import re
 import shutil
 import socket
 import ssl
 import subprocess
 import sys
+import zlib
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -23,6 +25,7 @@ import pytest
 from kvstore.local.plan import HOST, free_ports
 from tests.support.waiting import block_until
 
+ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 120
 Events = Iterator[tuple[str, Any]]
 
@@ -49,6 +52,8 @@ class Http:
     port: int
     token: str | None = None
     tls: ssl.SSLContext | None = None
+    is_basic: bool = False
+    """Whether the token is sent as a password."""
 
     @property
     def url(self) -> str:
@@ -64,7 +69,7 @@ class Http:
     ) -> Iterator[http.client.HTTPResponse]:
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         if self.token:
-            named["Authorization"] = f"Bearer {self.token}"
+            named["Authorization"] = basic(self.token) if self.is_basic else f"Bearer {self.token}"
         with closing(http.client.HTTPConnection(HOST, self.port)) as connection:
             connection.sock = self.connect()
             connection.request(method, target, body, named)
@@ -88,15 +93,33 @@ class Http:
             parameters["cursor"] = page["cursor"]
 
     @contextmanager
-    def watch(self, prefix: str) -> Iterator[Events]:
-        with self.open("GET", f"/v1/watch?{urlencode({'prefix': prefix})}") as response:
+    def watch(self, prefix: str, **headers: str) -> Iterator[Events]:
+        with self.open("GET", f"/v1/watch?{urlencode({'prefix': prefix})}", **headers) as response:
             assert response.status == 200, response.read()
             yield _events(response)
 
 
+def basic(password: str) -> str:
+    return "Basic " + base64.b64encode(f"ada:{password}".encode()).decode()
+
+
+def code_of(language: str, http: Http, page: str = "docs/use/http.md") -> str:
+    """Returns the page's examples in `language`, changed to use the port of `http`."""
+    blocks = re.findall(rf"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+    return "".join(each for each in blocks if ":7080" in each).replace(":7080", f":{http.port}")
+
+
+def _decompressed_lines(response: http.client.HTTPResponse) -> Iterator[bytes]:
+    decompressor, rest = zlib.decompressobj(wbits=31), b""
+    while data := response.read1():
+        *lines, rest = (rest + decompressor.decompress(data)).split(b"\n")
+        yield from (line + b"\n" for line in lines)
+
+
 def _events(response: http.client.HTTPResponse) -> Events:
     fields = {}
-    for line in response:
+    is_compressed = response.headers["Content-Encoding"] == "gzip"
+    for line in _decompressed_lines(response) if is_compressed else response:
         if line == b"\n" and fields:
             assert fields.keys() == {b"event", b"data"}, "an event has no id"
             yield fields.pop(b"event").decode().strip(), json.loads(fields.pop(b"data"))
@@ -133,6 +156,7 @@ class Gateway:
     process: subprocess.Popen[bytes]
     http: Http
     monitoring: Http
+    log: Path
 
     def metric(self, name: str) -> float:
         lines = self.monitoring("GET", "/metrics").body.decode().splitlines()
@@ -140,9 +164,10 @@ class Gateway:
 
 
 @contextmanager
-def run_gateway(endpoints: str, *flags: str) -> Iterator[Gateway]:
+def run_gateway(endpoints: str, *flags: str, port: int | None = None) -> Iterator[Gateway]:
     """Runs a gateway, and checks at the end that it has logged no error."""
-    port, metrics_port = free_ports(HOST, 2)
+    free = [each for each in free_ports(HOST, 2) if each != port]
+    port, metrics_port = port or free[1], free[0]
     command = [sys.executable, "-m", "kvstore", "http", f"--endpoints={endpoints}", "--timeout=60"]
     command += [f"--listen={HOST}:{port}", f"--metrics-listen={HOST}:{metrics_port}", *flags]
     with (
@@ -152,7 +177,7 @@ def run_gateway(endpoints: str, *flags: str) -> Iterator[Gateway]:
     ):
         try:
             block_until(lambda: "the gateway serves" in log.read_text() or process.poll())
-            yield Gateway(process, Http(port), Http(metrics_port))
+            yield Gateway(process, Http(port), Http(metrics_port), log)
         finally:
             process.kill()
             lines = log.read_text().splitlines()

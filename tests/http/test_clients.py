@@ -14,8 +14,7 @@ import pytest
 
 from kvstore import Client, LocalCluster
 from kvstore.local.plan import HOST, free_ports
-from tests.cli.test_readme import ROOT
-from tests.http.support import Http, load, needs
+from tests.http.support import Http, code_of, load, needs
 from tests.support.nginx import NGINX, nginx
 from tools.browser import Browser, find_chromium
 
@@ -26,11 +25,6 @@ pytestmark = pytest.mark.process
 def in_a_folder_without_proxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("no_proxy", f"localhost,{HOST}")
-
-
-def code_of(language: str, http: Http, page: str = "docs/use/http.md") -> str:
-    blocks = re.findall(rf"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
-    return "".join(each for each in blocks if ":7080" in each).replace(":7080", f":{http.port}")
 
 
 def shell(command: str) -> str:
@@ -66,6 +60,12 @@ def test_each_way_to_upload_stores_the_bytes(http: Http, kv: Client, flags: str)
 
 
 @needs("curl")
+def test_a_form_upload_is_refused_with_advice(http: Http, kv: Client) -> None:
+    assert "curl -T" in json.loads(shell(f"curl -X PUT -F value=blue {http.url}/v1/kv/a"))["detail"]
+    assert kv.count() == 0
+
+
+@needs("curl")
 def test_a_node_tells_curl_about_the_gateway(node: LocalCluster) -> None:
     assert "`kvstore http`" in shell(f"curl {node.endpoints}/v1/kv/a")
 
@@ -75,6 +75,9 @@ def test_concurrent_conditional_writes_of_fetch_lose_nothing(http: Http, kv: Cli
     Path("tags.mjs").write_text(code_of("javascript", http))
     shell("node tags.mjs")
     assert sorted(json.loads(kv.get("app/tags"))) == ["blue", "green", "red"]
+    kv.put("app/tags", "[]", ttl=900)
+    shell("node tags.mjs")
+    assert kv.ttl("app/tags") is not None
 
 
 @needs("ccache")

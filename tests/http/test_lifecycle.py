@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import signal
+import tomllib
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -11,7 +13,7 @@ import pytest
 from kvstore import Client, LocalCluster
 from kvstore.cli.process import http as http_command
 from tests.conftest import Command, error_line
-from tests.http.support import Http, head, load, read_to_end, run_gateway
+from tests.http.support import ROOT, Http, head, load, read_to_end, run_gateway
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
@@ -40,7 +42,10 @@ def test_local_starts_lists_restarts_and_stops_a_gateway(command: Command, tmp_p
 
 def test_a_missing_extra_is_named(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_command, "find_spec", lambda _name: None)
-    assert "extra `http`" in error_line(command("http", "--endpoints=127.0.0.1:1"))
+    line = error_line(command("http", "--endpoints=127.0.0.1:1"))
+    assert "extra `http`" in line
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert f"'{project['optional-dependencies']['http'][-1]}'" in line
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
@@ -61,6 +66,24 @@ def test_a_stop_ends_watches_and_finishes_requests(
     assert kv.get("a") == b"ok"
 
 
+def test_a_stop_serves_the_requests_that_are_on_their_way(node: LocalCluster) -> None:
+    with run_gateway(node.endpoints) as gateway, ExitStack() as stack:
+        kept = stack.enter_context(gateway.http.connect())
+        kept.sendall(head("PUT /v1/kv/a"))
+        assert b"close" not in kept.recv(1000)
+        gateway.process.send_signal(signal.SIGSTOP)
+        unaccepted = [stack.enter_context(gateway.http.connect()) for _ in range(50)]
+        for connection in unaccepted:
+            connection.sendall(head("PUT /v1/kv/a"))
+        gateway.process.terminate()
+        gateway.process.send_signal(signal.SIGCONT)
+        block_until(lambda: b"stopping" in gateway.monitoring("GET", "/readyz").body)
+        kept.sendall(head("PUT /v1/kv/a"))
+        assert b"connection: close" in (response := read_to_end(kept))
+        assert {response[:12], *(each.recv(12) for each in unaccepted)} == {b"HTTP/1.1 204"}
+        assert gateway.process.wait(60) == 0
+
+
 def test_errors_say_whether_a_write_may_have_been_applied() -> None:
     with (
         LocalCluster(nodes=1, partitions=1, network_faults=True) as cluster,
@@ -76,7 +99,7 @@ def test_errors_say_whether_a_write_may_have_been_applied() -> None:
         cluster.kill("n1")
         with http.watch("a") as events:
             assert [(name, data["status"]) for name, data in events] == [("problem", 503)]
-        assert gateway.monitoring("GET", "/readyz").status == 503
+        block_until(lambda: gateway.monitoring("GET", "/readyz").status == 503)
         refused = http.key("PUT", "b", b"1")
         assert (refused.status, refused.json["outcome"]) == (503, "not applied")
         cluster.start("n1")
@@ -114,6 +137,9 @@ def test_a_gateway_notices_a_higher_limit_on_values() -> None:
         assert gateway.http.key("PUT", "a", bytes(1 << 20) + b"x").status == 413
         kv.configure(value_bytes_max=2 << 20)
         assert gateway.http.key("PUT", "a", bytes(2 << 20)).status == 204
+        kv.configure(value_bytes_max=3 << 20)
+        assert gateway.http.key("PUT", "a", iter([bytes(3 << 20)])).status == 204
+        assert gateway.http.key("PUT", "a", iter([bytes(3 << 20), b"x"])).status == 413
 
 
 @pytest.mark.chaos

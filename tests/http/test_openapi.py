@@ -36,4 +36,11 @@ def test_generated_requests_get_documented_responses(
     ]
     finished = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert finished.returncode == 0, finished.stdout + finished.stderr
-    assert "Tested: 10" in finished.stdout
+    assert "Tested: 11" in finished.stdout
+
+
+def test_no_response_to_head_promises_a_body(http: Http) -> None:
+    paths = http("GET", "/openapi.json").json["paths"].values()
+    heads = [path["head"]["responses"] for path in paths if "head" in path]
+    assert sum("404" in responses for responses in heads) == 2
+    assert not any(each.keys() & {"content", "$ref"} for head in heads for each in head.values())

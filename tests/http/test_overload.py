@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -12,7 +13,7 @@ import pytest
 
 from benchmarks.support.procfs import peak_bytes
 from kvstore import Client, LocalCluster
-from kvstore.http.limits import LARGE_LOADS_MAX
+from kvstore.http.limits import CONTENDED_TIMEOUT_S, LARGE_BODIES_BYTES_MAX, LARGE_LOADS_MAX
 from tests.http.support import Events, Gateway, Http, head, load, read_to_end, run_gateway
 from tests.support.linux import needs_proc
 from tests.support.waiting import block_until
@@ -88,6 +89,42 @@ def test_slow_large_watches_do_not_delay_a_smaller_one(gateway: Gateway, kv: Cli
         with gateway.http.watch("medium") as events:
             assert load(events).keys() == {"medium"}
         assert gateway.metric("dropped_connections_total") == dropped
+
+
+def test_slow_clients_are_not_dropped_for_waiting_ones(gateway: Gateway, kv: Client) -> None:
+    kv.put_many({"large/0": LARGE, "large/1": LARGE})
+    http, dropped = gateway.http, gateway.metric("dropped_connections_total")
+    with ExitStack() as stack:
+        upload = stack.enter_context(http.connect())
+        upload.sendall(head("PUT /v1/kv/a", f"Content-Length: {MIB}", "Expect: 100-continue"))
+        assert upload.recv(100).startswith(b"HTTP/1.1 100")
+        watches = [stack.enter_context(http.watch("large/")) for _ in range(LARGE_LOADS_MAX)]
+        download = stack.enter_context(http.open("GET", "/v1/kv/large/0"))
+        waiting = [STALLING["download"]] * (LARGE_BODIES_BYTES_MAX // MIB) + [STALLING["watch"]]
+        with stalled(http, waiting):
+            end_s, sent = time.monotonic() + 2 * CONTENDED_TIMEOUT_S, 0
+            while time.monotonic() < end_s:
+                sent += upload.send(b"x")
+                time.sleep(0.1)
+            upload.sendall(LARGE[sent:])
+            assert upload.recv(12) == b"HTTP/1.1 204"
+            assert download.read() == LARGE
+            assert [len(load(events)) for events in watches] == [2] * LARGE_LOADS_MAX
+            assert gateway.metric("dropped_connections_total") == dropped
+
+
+def test_a_crowd_of_small_watches_starts_without_a_refusal(node: LocalCluster, kv: Client) -> None:
+    kv.put_many({f"app/{number}": "x" for number in range(10)})
+    requests = [head("GET /v1/watch?prefix=app/")] * 400
+    with (
+        run_gateway(node.endpoints, "--timeout=5") as gateway,
+        stalled(gateway.http, requests) as watches,
+    ):
+        for watch in watches:
+            with watch.makefile("rb") as lines:
+                assert (
+                    next(each for each in lines if each.startswith(b"event:")) == b"event: reset\n"
+                )
 
 
 @needs_proc

@@ -15,6 +15,8 @@ from kvstore.http.capacity import Quota, ReadQuota
 from kvstore.http.limits import TOKENS_MAX
 from kvstore.http.logins import Logins
 from kvstore.security.login import new_token
+from tests.http.support import basic
+from tests.support.virtual_time import run
 from tests.support.waiting import until
 
 
@@ -22,18 +24,27 @@ class OpenCluster:
     """A cluster without users, which counts its open clients."""
 
     def __init__(self) -> None:
-        self.clients = 0
+        self.clients = self.opened = 0
 
     def connect(self, _token: str | None) -> OpenCluster:
         self.clients += 1
+        self.opened += 1
         return self
 
     async def cluster_map(self) -> SimpleNamespace:
-        settings = SimpleNamespace(value_bytes_max=1)
+        settings = SimpleNamespace(key_bytes_max=1, value_bytes_max=1)
         return SimpleNamespace(cluster_id="a", partitions=[0], settings=settings)
 
     async def aclose(self) -> None:
         self.clients -= 1
+
+    def logins(self, *, allows_anonymous: bool = True) -> aclosing[Logins]:
+        first_map = OpenCluster.cluster_map
+        return aclosing(Logins(self.connect, first_map, 60, allows_anonymous=allows_anonymous))
+
+
+async def nothing(_login: object) -> None:
+    pass
 
 
 async def test_small_amounts_do_not_overtake_a_large_one() -> None:
@@ -54,6 +65,22 @@ async def test_reads_of_an_unavailable_partition_leave_room_for_other_partitions
             await reads.turn(None).__aenter__()
 
 
+@pytest.mark.parametrize("is_outage", [False, True])
+def test_a_patient_read_waits_only_while_others_succeed(is_outage: bool) -> None:
+    async def read(reads: ReadQuota) -> None:
+        async with reads.turn(None, is_patient=True):
+            await asyncio.sleep(1)
+            if is_outage:
+                raise TimeoutError
+
+    async def refused() -> int:
+        reads = ReadQuota(2, "reads", timeout_s=4.5)
+        results = await asyncio.gather(*(read(reads) for _ in range(100)), return_exceptions=True)
+        return sum(isinstance(each, ResourceExhausted) for each in results)
+
+    assert run(refused()) == (90 if is_outage else 0)
+
+
 def test_watches_share_changes_and_the_slowest_is_dropped() -> None:
     shared = Backlogs(25_000)
     slow, *fast = (Backlog(shared) for _ in range(10))
@@ -69,26 +96,45 @@ def test_watches_share_changes_and_the_slowest_is_dropped() -> None:
 
 
 async def test_concurrent_requests_with_one_token_share_a_client() -> None:
-    cluster, header = OpenCluster(), f"bearer {new_token()}"
-    async with aclosing(Logins(cluster.connect, 60, allows_anonymous=True)) as logins:
-        await asyncio.gather(*(logins.acquire(header) for _ in range(10)))
+    cluster, token = OpenCluster(), new_token()
+    async with cluster.logins() as logins:
+        headers = [f"bearer {token}", basic(token), basic(f"{token}\n")] * 3
+        await asyncio.gather(*(logins.run(header, nothing) for header in headers))
         assert cluster.clients == 1
     assert cluster.clients == 0
 
 
 async def test_a_further_token_replaces_only_an_idle_one() -> None:
-    cluster = OpenCluster()
-    async with aclosing(Logins(cluster.connect, 60, allows_anonymous=True)) as logins:
-        busy = [await logins.acquire(f"Bearer {new_token()}") for _ in range(TOKENS_MAX)]
+    cluster, running = OpenCluster(), []
+
+    async def hold(_login: object) -> None:
+        running.append(asyncio.Event())
+        await running[-1].wait()
+
+    async with cluster.logins() as logins, asyncio.TaskGroup() as tasks:
+        for _ in range(TOKENS_MAX):
+            tasks.create_task(logins.run(f"Bearer {new_token()}", hold))
+        await until(lambda: len(running) == TOKENS_MAX)
         with pytest.raises(ResourceExhausted, match="different tokens"):
-            await logins.acquire(f"Bearer {new_token()}")
-        logins.release(busy[7])
-        await logins.acquire(f"Bearer {new_token()}")
+            await logins.run(f"Bearer {new_token()}", nothing)
+        running[7].set()
+        await asyncio.sleep(0)
+        await logins.run(f"Bearer {new_token()}", nothing)
         await until(lambda: cluster.clients == len(logins) == TOKENS_MAX)
+        for each in running:
+            each.set()
+
+
+async def test_most_of_a_few_too_many_tokens_in_rotation_keep_their_clients() -> None:
+    cluster, headers = OpenCluster(), [f"Bearer {new_token()}" for _ in range(TOKENS_MAX + 12)]
+    async with cluster.logins() as logins:
+        for header in headers * 10:
+            await logins.run(header, nothing)
+    assert cluster.opened < 5 * len(headers)
 
 
 async def test_a_public_gateway_refuses_all_once_the_cluster_requires_no_login() -> None:
-    async with aclosing(Logins(OpenCluster().connect, 60, allows_anonymous=False)) as logins:
-        for header in (None, f"Bearer {new_token()}"):
+    async with OpenCluster().logins(allows_anonymous=False) as logins:
+        for header in (None, f"Bearer {new_token()}", basic(new_token()), basic("secret")):
             with pytest.raises(PermissionDenied, match="--allow-anonymous"):
-                await logins.acquire(header)
+                await logins.run(header, nothing)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import socket
+import time
 
 import pytest
 from hypothesis import example, given, settings
@@ -12,7 +14,7 @@ from hypothesis import strategies as st
 from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.codec.text import to_json
-from tests.http.support import Gateway, Http, head, load, read_to_end, to_bytes
+from tests.http.support import Gateway, Http, basic, head, load, read_to_end, to_bytes
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
@@ -47,6 +49,79 @@ def test_a_put_sets_or_removes_the_ttl(http: Http, kv: Client) -> None:
     assert 600 < kv.ttl("a") <= 900.5
     http("PUT", "/v1/kv/a", b"1")
     assert kv.ttl("a") is None
+
+
+def test_ttl_keep_leaves_the_expiry_as_it_is(http: Http, kv: Client) -> None:
+    etag = http("PUT", "/v1/kv/a?ttl=900", b"1").headers["ETag"]
+    for condition in ({"If_Match": etag}, {"If_Match": "*"}, {}):
+        assert http("PUT", "/v1/kv/a?ttl=keep", b"2", **condition).status == 204
+    assert http("PUT", "/v1/kv/b?ttl=keep", b"2", If_None_Match="*").status == 204
+    assert (
+        http.txn({"put": [{"key": key, "value": "3", "ttl": "keep"} for key in "abc"]}).status
+        == 204
+    )
+    assert dict(kv.scan()) == dict.fromkeys([b"a", b"b", b"c"], b"3")
+    assert 600 < kv.ttl("a") <= 900
+    assert kv.ttl("b") is kv.ttl("c") is None
+
+
+def test_a_lease_has_one_holder_until_it_expires(http: Http) -> None:
+    etag = http("PUT", "/v1/kv/lease?ttl=900", b"ada", If_None_Match="*").headers["ETag"]
+    assert http("PUT", "/v1/kv/lease?ttl=900", b"bob", If_None_Match="*").status == 412
+    etag = http("PUT", "/v1/kv/lease?ttl=0.1", b"ada", If_Match=etag).headers["ETag"]
+    block_until(lambda: http("PUT", "/v1/kv/lease?ttl=900", If_None_Match="*").status == 204)
+    assert http("DELETE", "/v1/kv/lease", If_Match=etag).status == 412
+
+
+def test_what_libraries_send_for_none_is_accepted(http: Http, kv: Client) -> None:
+    kv.put("a", "1", ttl=900)
+    condition = {"key": "a", "value": "1", "etag": None, "exists": None}
+    put = {"key": "a", "value": "2", "ttl": None}
+    assert http.txn({"if": [condition], "put": [put], "delete": None}).status == 204
+    assert http.txn({"if": [condition], "put": None}).status == 412
+    assert kv.ttl("a") is None
+    assert (
+        http("GET", "/v1/kv?prefix=&cursor=&limit=&separator=").body == http("GET", "/v1/kv").body
+    )
+
+
+def test_head_of_a_listing_has_the_headers_of_get(http: Http) -> None:
+    reply, size = http("HEAD", "/v1/kv"), len(http("GET", "/v1/kv").body)
+    assert (reply.status, reply.headers["Content-Length"]) == (200, str(size))
+    assert reply.headers["Cache-Control"] == "private, no-cache"
+
+
+@pytest.mark.parametrize("header", [basic("secret"), "Basic é", "Bearer a.b.c", "Negotiate a", ""])
+def test_the_credentials_of_a_proxy_count_as_anonymous(http: Http, header: str) -> None:
+    assert http.key("PUT", "a", Authorization=header).status == 204
+
+
+def test_a_chunked_put_does_not_wait_for_the_cluster_map(http: Http) -> None:
+    def duration_s() -> float:
+        began_s = time.monotonic()
+        assert {http.key("PUT", "a", iter([b"x"])).status for _ in range(3)} == {204}
+        return time.monotonic() - began_s
+
+    block_until(lambda: duration_s() < 0.19)  # a client fetches at most one map in 0.1 s
+
+
+@pytest.mark.parametrize("headers", [[], ["Connection: upgrade", "Upgrade: h2c"]])
+def test_a_put_in_http_1_0_needs_a_length(http: Http, kv: Client, headers: list[str]) -> None:
+    with http.connect() as connection:
+        connection.sendall(head("PUT /v1/kv/a", *headers).replace(b"1.1", b"1.0") + b"value")
+        assert b"send Content-Length" in read_to_end(connection)
+    assert kv.count() == 0
+
+
+@pytest.mark.parametrize(
+    ("trailer", "status"), [("Origin: null", 204), ("Host: a", 204), ("If-None-Match: *", 400)]
+)
+def test_a_trailer_is_no_header(http: Http, kv: Client, trailer: str, status: int) -> None:
+    with http.connect() as connection:
+        body = f"1\r\nx\r\n0\r\n{trailer}\r\n\r\n".encode()
+        connection.sendall(head("PUT /v1/kv/a", "Transfer-Encoding: chunked") + body)
+        assert connection.recv(12) == b"HTTP/1.1 %d" % status
+    assert kv.exists("a") == (status == 204)
 
 
 def test_a_write_is_applied_only_if_its_condition_holds(http: Http, kv: Client) -> None:
@@ -98,7 +173,8 @@ def test_a_write_is_applied_only_if_its_condition_holds(http: Http, kv: Client) 
         ("PUT /v1/kv/a", {"Content-Range": "bytes 1-2/3"}, 400, "whole"),
         ("PUT /v1/kv/a", {"Content-Encoding": "gzip"}, 400, "plain"),
         ("PUT /v1/kv/a", {"Content-Length": "x"}, 400, "malformed"),
-        ("PUT /v1/kv/a", {"Authorization": "Basic YTpi"}, 401, "Bearer"),
+        ("PUT /v1/kv/a", {"Content-Type": "Multipart/Form-Data; boundary=a"}, 400, "plain"),
+        ("PUT /v1/kv/a", {"Host": "localhost:1", "host": "other.test"}, 400, "several Host"),
         ("PUT /v1/kv/a", {"Host": "other.test"}, 421, "--allow-host"),
         ("PUT /v1/kv/a", {"Origin": "null"}, 403, "other web sites"),
         ("GET /v1/kv/a", {"Sec-Fetch-Site": "same-site"}, 403, "other web sites"),
@@ -162,6 +238,15 @@ def test_a_watch_sends_large_values_unchanged(http: Http, kv: Client) -> None:
     kv.put_many(values)
     with http.watch("") as events:
         assert load(events) == {key: to_json(value) for key, value in values.items()}
+
+
+def test_an_event_is_one_line_for_splitlines_too(http: Http, kv: Client) -> None:
+    text = "a\x85\u2028\u2029\x0b\x1c\r\\\u2028"
+    kv.put_many(values := {text: text, "large": text * 10_000})
+    with http.open("GET", "/v1/watch") as response:
+        lines = b"".join(iter(response.readline, b"event: synced\n")).decode().splitlines()
+    items = [json.loads(line[6:]) for line in lines if line.startswith('data: {"')]
+    assert {item["key"]: item["value"] for item in items} == values
 
 
 def test_a_watch_in_http_1_0_has_no_chunks(http: Http) -> None:

@@ -2,20 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+import socket
 import ssl
 import subprocess
+import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack, ExitStack, suppress
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from benchmarks.support.procfs import peak_bytes
-from kvstore import LocalCluster
+from kvstore import AsyncClient, LocalCluster
+from kvstore.cli.options import Options
+from kvstore.cli.process import http_process
+from kvstore.client.transport import map_refresh
 from kvstore.security.login import new_token
+from kvstore.security.wrong_tokens import DELAY_S_MIN
 from tests.conftest import Command
-from tests.http.support import Gateway, Http, head, load, needs, run_gateway
+from tests.http.support import Gateway, Http, basic, code_of, head, load, needs, run_gateway
 from tests.support.linux import needs_proc
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
 
@@ -30,12 +41,15 @@ def as_admin(cluster: LocalCluster) -> list[str]:
     return [f"--tls-{name}={getattr(cluster.tls, name)}" for name in ("ca", "cert", "key")]
 
 
+def with_https(cluster: LocalCluster) -> list[str]:
+    certs = cluster.data_dir / "certs"
+    return [f"--listen-tls-cert={certs}/n1.pem", f"--listen-tls-key={certs}/n1.key"]
+
+
 @pytest.fixture(scope="module")
 def gateway(secured: LocalCluster) -> Iterator[Gateway]:
     """A gateway with HTTPS, which was given the admin's certificate."""
-    certs = secured.data_dir / "certs"
-    https = f"--listen-tls-cert={certs}/n1.pem", f"--listen-tls-key={certs}/n1.key"
-    with run_gateway(secured.endpoints, *as_admin(secured), *https) as running:
+    with run_gateway(secured.endpoints, *as_admin(secured), *with_https(secured)) as running:
         running.http.tls = ssl.create_default_context(cafile=secured.tls.ca)
         running.http.tls.check_hostname = False
         yield running
@@ -52,12 +66,12 @@ def admin(command: Command, secured: LocalCluster) -> Callable[[str], str]:
     return run
 
 
-@pytest.fixture
-def ada(gateway: Gateway, admin: Callable[[str], str]) -> Http:
+@pytest.fixture(params=["bearer", "basic"])
+def ada(gateway: Gateway, admin: Callable[[str], str], request: pytest.FixtureRequest) -> Http:
     admin("role set app --read r/ --write w/ --read rw/ --write rw/")
     admin("user add ada")
     admin("user grant ada app")
-    return replace(gateway.http, token=admin("user token ada"))
+    return replace(gateway.http, token=admin("user token ada"), is_basic=request.param == "basic")
 
 
 def statuses(http: Http, prefix: str) -> tuple[set[int], set[int]]:
@@ -95,6 +109,78 @@ def test_a_revoked_token_ends_its_watch(ada: Http, admin: Callable[[str], str]) 
     assert (refused.status, refused.headers["WWW-Authenticate"]) == (401, "Bearer")
 
 
+def test_a_wrong_password_is_refused_and_never_logged(
+    gateway: Gateway, secured: LocalCluster
+) -> None:
+    passwords = "of-the-proxy", new_token()[:-1], new_token()
+    for password in passwords:
+        began_s = time.monotonic()
+        refused = gateway.http.key("GET", "r/a", Authorization=basic(password))
+        assert (refused.status, refused.headers.get_all("WWW-Authenticate")) == (401, ["Bearer"])
+        assert password.encode() not in refused.body
+    assert time.monotonic() - began_s >= DELAY_S_MIN
+    logs = gateway.log.read_text() + secured.logs("n1")
+    assert not any(each[-12:] in logs or basic(each)[6:] in logs for each in passwords)
+
+
+def test_the_health_checks_of_readiness_need_no_login(secured: LocalCluster) -> None:
+    async def check() -> list[bool]:
+        options = Options(endpoints=secured.endpoints, tls_ca=str(secured.tls.ca))
+        async with AsyncExitStack() as stack:
+            return await asyncio.gather(*http_process._health_checks(options, stack)())
+
+    block_until(lambda: asyncio.run(check()) == [True])
+    assert "Health/Check" not in secured.logs("n1")
+
+
+def test_a_new_login_fetches_one_map(node: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def partitions() -> int:
+        async with AsyncClient(node.endpoints, timeout_s=60) as client:
+            return len((await http_process._first_map(client)).partitions)
+
+    monkeypatch.setattr(map_refresh, "INTERVAL_S_MIN", 3600)
+    assert asyncio.run(partitions()) > 0
+
+
+@needs("terraform")
+def test_terraform_keeps_its_state_with_a_token_as_password(
+    secured: LocalCluster, admin: Callable[[str], str], tmp_path: Path
+) -> None:
+    for line in ("role set tf --read tf/ --write tf/", "user add tf", "user grant tf tf"):
+        admin(line)
+    token = admin("user token tf")
+    environment = os.environ | {"TF_HTTP_PASSWORD": token, "CHECKPOINT_DISABLE": "1"}
+    with run_gateway(secured.endpoints, f"--tls-ca={secured.tls.ca}") as gateway:
+        output = 'output "colour" { value = "blue" }'
+        (tmp_path / "main.tf").write_text(code_of("hcl", gateway.http) + output)
+        for command in (["init"], ["apply", "-auto-approve"]):
+            subprocess.run(["terraform", *command], cwd=tmp_path, env=environment, check=True)
+        state = replace(gateway.http, token=token).key("GET", "tf/state").json
+    assert state["outputs"]["colour"]["value"] == "blue"
+
+
+@needs_proc
+@pytest.mark.parametrize("clients", [100, pytest.param(1000, marks=pytest.mark.chaos)])
+def test_https_uploads_take_the_memory_that_the_manual_states(
+    node: LocalCluster, secured: LocalCluster, gateway: Gateway, clients: int
+) -> None:
+    def put(connection: socket.socket) -> bytes:
+        with suppress(OSError):
+            connection.sendall(request)
+            return connection.recv(12)
+        return b""
+
+    request = head("PUT /v1/kv/a", f"Content-Length: {1 << 20}") + bytes(1 << 20)
+    with ThreadPoolExecutor(clients) as pool, ExitStack() as stack:
+        own = stack.enter_context(run_gateway(node.endpoints, *with_https(secured)))
+        http = replace(own.http, tls=gateway.http.tls)
+        connections = [stack.enter_context(http.connect()) for _ in range(clients)]
+        assert b"HTTP/1.1 204" in list(pool.map(put, connections))
+        peak_mib = peak_bytes(own.process.pid) >> 20
+    print(f"peak memory: {peak_mib} MiB")
+    assert peak_mib < 300 + 0.75 * clients
+
+
 @needs_proc
 @pytest.mark.parametrize("tokens", [64, pytest.param(500, marks=pytest.mark.chaos)])
 def test_a_user_is_served_among_wrong_tokens(ada: Http, gateway: Gateway, tokens: int) -> None:
@@ -104,7 +190,8 @@ def test_a_user_is_served_among_wrong_tokens(ada: Http, gateway: Gateway, tokens
         strangers = []
         for _ in range(tokens):
             strangers.append(stack.enter_context(gateway.http.connect()))
-            strangers[-1].sendall(head("GET /v1/kv/r/a", f"Authorization: Bearer {new_token()}"))
+            login = basic(new_token()) if ada.is_basic else f"Bearer {new_token()}"
+            strangers[-1].sendall(head("GET /v1/kv/r/a", f"Authorization: {login}"))
         assert ada.key("GET", "r/a").status == 404
         assert {each.recv(12) for each in strangers} - {b"HTTP/1.1 503"} == {b"HTTP/1.1 401"}
     assert gateway.metric("logins") == logins

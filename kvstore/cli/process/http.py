@@ -22,8 +22,8 @@ def add_http(parser: Parser) -> None:
     describes all routes. Try: curl -X PUT -d hello localhost:7080/v1/kv/greeting
 
     The gateway keeps no data, so any number of gateways can serve one cluster. If the cluster has
-    users, requests need the header "Authorization: Bearer TOKEN". The gateway's own token and
-    certificate are not used.
+    users, requests need the header "Authorization: Bearer TOKEN", or a token as their Basic
+    password. The gateway's own token and certificate are not used.
 
     examples:
       kvstore http
@@ -38,11 +38,9 @@ def add_http(parser: Parser) -> None:
 
 def require_http_extra() -> None:
     """Raises ConfigurationError unless the packages of the HTTP gateway are installed."""
-    packages = "starlette", "uvicorn", "httptools"
-    if not all(map(find_spec, packages)):
-        raise ConfigurationError(
-            f"the HTTP gateway needs kvstore's extra `http`: pip install {' '.join(packages)}"
-        )
+    if not all(map(find_spec, ("starlette", "uvicorn", "httptools"))):
+        command = "pip install starlette httptools 'uvicorn>=0.58,<0.59'"
+        raise ConfigurationError(f"the HTTP gateway needs kvstore's extra `http`: {command}")
 
 
 def _http(options: Options, args: Namespace) -> None:
