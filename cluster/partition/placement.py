@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from kvstore.cluster.ids import GroupId, MemberId, NodeId, PartitionId, ReplicaId, member_of
+from kvstore.cluster.partition.hot_partitions import count_shared, separate
 from kvstore.cluster.partition.map import (
     ClusterMap,
     ClusterSettings,
@@ -18,7 +18,7 @@ from kvstore.cluster.partition.map import (
 )
 from kvstore.cluster.partition.ranges import range_of_partition
 from kvstore.cluster.partition.ring import assign
-from kvstore.cluster.partition.spread import spread
+from kvstore.cluster.partition.spread import load_profile, spread
 
 FIRST_EPOCH: Final = 1
 CAUGHT_UP_LAG_ENTRIES: Final = 1024
@@ -153,31 +153,32 @@ def concentrate_leaders(
 
 
 def spread_leaders(
-    cluster_map: ClusterMap, zone: Container[ReplicaId] = ()
+    cluster_map: ClusterMap, zone: Container[ReplicaId] = (), hot: Sequence[PartitionId] = ()
 ) -> dict[PartitionId, ReplicaId]:
-    """Returns the changes of preferred leaders that spread leadership as evenly as possible.
+    """Returns the changes of preferred leaders that spread leadership evenly, by node weight.
 
-    A partition with a replica on the nodes of `zone` is led there. The result is empty if
-    leadership is already even.
+    A partition with a replica on the nodes of `zone` is led there. The `hot` partitions get
+    different leaders, as far as even counts allow. The result is empty if nothing would improve.
     """
     options = [
         [each for each in info.settled if each in zone] or info.settled or info.replicas
         for info in cluster_map.partitions
     ]
-    even = spread(options)
+    weights = {node.replica: node.weight for node in cluster_map.nodes}
     preferred = [info.preferred_leader for info in cluster_map.partitions]
-    is_allowed = all(leader in each for leader, each in zip(preferred, options, strict=True))
-    if is_allowed and _loads(preferred) == _loads(even):
+    even = separate(hot, options, weights, preferred)
+    if (
+        all(leader in each for leader, each in zip(preferred, options, strict=True))
+        and load_profile(preferred, weights) == load_profile(even, weights)
+        and count_shared([preferred[each] for each in hot])
+        <= count_shared([even[each] for each in hot])
+    ):
         return {}
     return {
         info.partition: leader
         for info, leader in zip(cluster_map.partitions, even, strict=True)
         if leader != info.preferred_leader
     }
-
-
-def _loads(leaders: Sequence[ReplicaId]) -> list[int]:
-    return sorted(Counter(leaders).values())
 
 
 def drain_targets(

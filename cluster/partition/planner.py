@@ -16,6 +16,7 @@ The priorities are:
 8. Correct partitions that would stop with one zone.
 9. Balance load.
 10. Change the voters of the meta group, which moves no data.
+11. Spread the leaders, once the last move has ended.
 """
 
 from __future__ import annotations
@@ -24,19 +25,22 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
-from kvstore.cluster.ids import GroupId, MemberId, ReplicaId, replica_of
+from kvstore.cluster.ids import GroupId, MemberId, NodeId, ReplicaId, replica_of
 from kvstore.cluster.partition.balance import balancing_moves, choose_target
 from kvstore.cluster.partition.corrections import corrective_moves
+from kvstore.cluster.partition.hot_partitions import hot_partitions
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
-from kvstore.cluster.partition.meta import DescribeNode, MetaCommand
+from kvstore.cluster.partition.meta import DescribeNode, MetaCommand, SetPreferredLeaders
 from kvstore.cluster.partition.meta_voters import next_voter_change
 from kvstore.cluster.partition.moves import NO_MEMBER, CancelMove, Move
+from kvstore.cluster.partition.placement import members_of, spread_leaders
 from kvstore.cluster.partition.planner_state import (
     WHOLE_CLUSTER,
     GroupReport,
     NodeObservation,
     PlannerSettings,
     PlannerState,
+    partition_rates,
 )
 from kvstore.cluster.partition.surplus import is_filling_up, surplus_moves
 
@@ -89,6 +93,8 @@ def plan(
         commands += _balance(planner)
     if voters := next_voter_change(planner):
         commands.append(voters)
+    if not commands:
+        commands += _even_out_leaders(planner)
     return Plan(tuple(commands), planner.waiting, planner.is_busy, is_filling_up(planner))
 
 
@@ -224,3 +230,32 @@ def _balance(planner: PlannerState) -> list[Move]:
         planner.is_busy = False
         return []
     return moves
+
+
+def _even_out_leaders(planner: PlannerState) -> Iterator[SetPreferredLeaders]:
+    """Spreads the leaders if moves have left them uneven, within the zone where they are gathered.
+
+    The cluster map alone says whether this is due, so a new leader of the meta group neither
+    forgets nor repeats it. Load only decides which of the even choices is taken.
+    """
+    cluster_map = planner.map
+    # Before the first move, uneven leaders are an operator's choice: below feature level 4, which
+    # every new cluster passes through, the map does not record that they are gathered.
+    has_moved = any(
+        set(info.members) != set(members_of(info.founders)) for info in cluster_map.partitions
+    )
+    is_gathered_on_a_node = cluster_map.node(NodeId(cluster_map.gathered_on)) is not None
+    if not has_moved or is_gathered_on_a_node or cluster_map.is_paused or _may_move(planner):
+        return
+    zone = cluster_map.replicas_named(cluster_map.gathered_on)
+    if spread_leaders(cluster_map, zone):
+        hot = hot_partitions(partition_rates(cluster_map, planner.groups))
+        yield SetPreferredLeaders(spread_leaders(cluster_map, zone, hot))
+
+
+def _may_move(planner: PlannerState) -> bool:
+    """Returns whether a partition is moving, waits to move, or is on a silent or draining node."""
+    eligible = set(planner.eligible)
+    return planner.is_busy or any(
+        info.is_moving or not eligible.issuperset(info.replicas) for info in planner.map.partitions
+    )

@@ -25,6 +25,11 @@ WHOLE_CLUSTER: Final = replica_of(NO_MEMBER)
 _HEADROOM: Final = 0.5
 """The free space that a node keeps if it takes partitions for the sake of zones, as a share of its
 data. Otherwise two small zones would fill up together, and stop all writes."""
+HEADROOM_MIN: Final = 0.25
+"""With less free space than this share of its data, a node gives those partitions back."""
+_GAP_BYTES_MIN: Final = 128 << 20
+"""The least difference between these two amounts of free space. A node's flushes, compactions and
+commit log change its free space by about this much, however little data it holds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +56,14 @@ class GroupReport:
     """The members that are active and caught up, including learners and the leader."""
     size_bytes: int = 0
     """The size of the partition, or 0 if unknown."""
+    per_s: float = 0.0
+    """The recent reads and writes per second, on all replicas together."""
+
+
+def partition_rates(cluster_map: ClusterMap, groups: Mapping[GroupId, GroupReport]) -> list[float]:
+    """Returns the operations per second of each partition; 0 for a partition without a report."""
+    reports = [groups.get(group_of(info.partition)) for info in cluster_map.partitions]
+    return [0.0 if report is None else report.per_s for report in reports]
 
 
 @dataclass(frozen=True, slots=True)
@@ -290,7 +303,10 @@ class PlannerState:
         """
         if not self.has_surplus(replica, 1):
             return self.room_bytes(replica)
-        return -1.0 if replica in self.unzoned else self.room_bytes(replica, _HEADROOM)
+        if replica in self.unzoned:
+            return -1.0
+        beyond_gap = self.room_bytes(replica, HEADROOM_MIN) - _GAP_BYTES_MIN / (1 + HEADROOM_MIN)
+        return min(self.room_bytes(replica, _HEADROOM), beyond_gap)
 
     def distance(self, info: PartitionInfo, replica: ReplicaId) -> int:
         """Returns the ring distance from the partition to the node. Nearer nodes are preferred."""

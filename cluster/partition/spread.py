@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Iterable, Mapping, Sequence
 
 from kvstore.cluster.ids import ReplicaId
 
 
-def spread(candidates: Sequence[Sequence[ReplicaId]]) -> list[ReplicaId]:
+def spread(
+    candidates: Sequence[Sequence[ReplicaId]],
+    weights: Mapping[ReplicaId, int] | None = None,
+    current: Sequence[ReplicaId] = (),
+) -> list[ReplicaId]:
     """Picks one replica from each sequence of candidates, keeping the counts as even as possible.
 
     Each sequence must be non-empty and in order of preference, which breaks ties. The result is an
@@ -16,14 +20,22 @@ def spread(candidates: Sequence[Sequence[ReplicaId]]) -> list[ReplicaId]:
     load balancing", 2006): no other choice has a smaller maximum count or a smaller sum of squared
     counts. So the counts differ by at most one whenever that is possible. Takes O(total candidates)
     per reassigned item.
+
+    With `weights`, each count is divided by its replica's weight. With the `current` replica of
+    each item, an item changes only if its replica is no candidate, or to even out the counts.
     """
     loads: dict[ReplicaId, int] = {replica: 0 for options in candidates for replica in options}
+    weight_of = dict.fromkeys(loads, 1) if weights is None else weights
+    kept = {item: replica for item, replica in enumerate(current) if replica in candidates[item]}
+    loads.update(Counter(kept.values()))
     chosen: list[ReplicaId] = []
-    for options in candidates:
-        choice = min(options, key=loads.__getitem__)  # on a tie the first wins
-        loads[choice] += 1
+    for item, options in enumerate(candidates):
+        choice = kept.get(item)
+        if choice is None:  # on a tie the first wins
+            choice = min(options, key=lambda each: (loads[each] + 1) / weight_of[each])
+            loads[choice] += 1
         chosen.append(choice)
-    while chain := _find_improvement(candidates, chosen, loads):
+    while chain := _find_improvement(candidates, chosen, loads, weight_of):
         for item, replica in chain:
             loads[chosen[item]] -= 1
             loads[replica] += 1
@@ -31,51 +43,55 @@ def spread(candidates: Sequence[Sequence[ReplicaId]]) -> list[ReplicaId]:
     return chosen
 
 
+def load_profile(chosen: Iterable[ReplicaId], weights: Mapping[ReplicaId, int]) -> list[float]:
+    """Returns the load per weight that each item brings its replica to, in ascending order.
+
+    Two choices are equally even if their profiles are equal.
+    """
+    counts = Counter(chosen).items()
+    return sorted([(n + 1) / weights[replica] for replica, count in counts for n in range(count)])
+
+
 def _find_improvement(
     candidates: Sequence[Sequence[ReplicaId]],
     chosen: Sequence[ReplicaId],
-    loads: dict[ReplicaId, int],
+    loads: Mapping[ReplicaId, int],
+    weights: Mapping[ReplicaId, int],
 ) -> list[tuple[int, ReplicaId]]:
-    """Returns a chain of (item, new replica) reassignments that makes `loads` more even, by
-    lowering their sum of squares. Returns [] if that sum is minimal."""
-    enough = min(loads.values(), default=0) + 1
-    for source in sorted(loads, key=lambda replica: (-loads[replica], replica)):
-        if loads[source] <= enough:
-            break
-        if chain := _augmenting_path(source, candidates, chosen, loads):
-            return chain
-    return []
+    """Returns a shortest chain of (item, new replica) reassignments that makes `loads` more even,
+    or [] if there is none.
 
-
-def _augmenting_path(
-    source: ReplicaId,
-    candidates: Sequence[Sequence[ReplicaId]],
-    chosen: Sequence[ReplicaId],
-    loads: dict[ReplicaId, int],
-) -> list[tuple[int, ReplicaId]]:
-    """Returns the shortest chain of reassignments that takes one item away from `source`.
-
-    Each reassignment is a pair (item, new replica). The chain ends at a replica that has at
-    least two fewer items than `source`. Each replica in between gains one item and loses
-    one. Returns [] if there is no such chain.
+    The chain takes one item from a replica, and ends at a replica whose load per weight stays below
+    what the first one had. Each replica in between gains one item and loses one.
     """
     items_by_replica: dict[ReplicaId, list[int]] = {}
     for item, replica in enumerate(chosen):
         items_by_replica.setdefault(replica, []).append(item)
-    reached_via: dict[ReplicaId, int] = {source: -1}
-    queue = deque((source,))
-    while queue:
-        replica = queue.popleft()
-        if loads[replica] <= loads[source] - 2:
-            chain: list[tuple[int, ReplicaId]] = []
-            while replica != source:
-                item = reached_via[replica]
-                chain.append((item, replica))
-                replica = chosen[item]
-            return chain
-        for item in items_by_replica.get(replica, ()):
-            for option in candidates[item]:
-                if option not in reached_via:
-                    reached_via[option] = item
-                    queue.append(option)
+    # A replica that was reached in vain from one source is of no use to a less loaded source.
+    reached_via: dict[ReplicaId, int] = {}
+    for source in sorted(loads, key=lambda each: (-loads[each] / weights[each], each)):
+        if source in reached_via:
+            continue
+        reached_via[source] = -1
+        queue = deque((source,))
+        while queue:
+            replica = queue.popleft()
+            if (loads[replica] + 1) * weights[source] < loads[source] * weights[replica]:
+                return _chain_to(replica, reached_via, chosen)
+            for item in items_by_replica.get(replica, ()):
+                for option in candidates[item]:
+                    if option not in reached_via:
+                        reached_via[option] = item
+                        queue.append(option)
     return []
+
+
+def _chain_to(
+    replica: ReplicaId, reached_via: Mapping[ReplicaId, int], chosen: Sequence[ReplicaId]
+) -> list[tuple[int, ReplicaId]]:
+    """Returns the reassignments on the path by which a search reached `replica`."""
+    chain: list[tuple[int, ReplicaId]] = []
+    while (item := reached_via[replica]) >= 0:
+        chain.append((item, replica))
+        replica = chosen[item]
+    return chain

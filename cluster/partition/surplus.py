@@ -1,8 +1,8 @@
 """Plans the moves by which a node that fills up gives its *surplus* back.
 
 The surplus is what a node in a small zone holds beyond its weight's share. A node takes a surplus
-while half the size of its data is free, and gives it back below a quarter. The gap keeps partitions
-from moving back and forth.
+while half the size of its data is free, and gives it back below a quarter. The gap, which is at
+least 128 MiB, keeps partitions from moving back and forth.
 """
 
 from __future__ import annotations
@@ -12,9 +12,8 @@ from typing import Final
 from kvstore.cluster.ids import ReplicaId, replica_of
 from kvstore.cluster.levels import SURPLUS_RETURNS
 from kvstore.cluster.partition.moves import Move
-from kvstore.cluster.partition.planner_state import PlannerState
+from kvstore.cluster.partition.planner_state import HEADROOM_MIN, PlannerState
 
-_HEADROOM_MIN: Final = 0.25
 _NEARLY_FULL_BYTES: Final = 2 << 30
 """A node can write about this much between two polls of a settled cluster."""
 
@@ -22,7 +21,7 @@ _NEARLY_FULL_BYTES: Final = 2 << 30
 def is_filling_up(planner: PlannerState) -> bool:
     """Returns whether a node may soon have to give its surplus back."""
     return any(
-        planner.has_surplus(each) and planner.room_bytes(each, _HEADROOM_MIN) < _NEARLY_FULL_BYTES
+        planner.has_surplus(each) and planner.room_bytes(each, HEADROOM_MIN) < _NEARLY_FULL_BYTES
         for each in planner.eligible
     )
 
@@ -32,7 +31,7 @@ def surplus_moves(planner: PlannerState) -> list[Move]:
     if planner.map.level < SURPLUS_RETURNS or not planner.limits_zones:
         return []
     room = {
-        replica: planner.room_bytes(replica, _HEADROOM_MIN)
+        replica: planner.room_bytes(replica, HEADROOM_MIN)
         for replica in planner.eligible
         if planner.nodes[replica].free_bytes is not None
     }

@@ -154,6 +154,7 @@ class Services:
             this_node, admin.meta_calls, self.planning, reports, self._feature_levels
         )
         admin.set_shape_source(reshaping.shape)
+        admin.set_hot_partitions_source(reports.hot_partitions)
         self.move_ends = MoveEndReporter(admin.meta_calls)
         self._cleanup.push_async_callback(self.move_ends.close)
         joining = JoinService(

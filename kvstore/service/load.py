@@ -22,6 +22,7 @@ from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 from kvstore.codec.byteslist import ABSENT, length_at, string_at
 from kvstore.codec.command import BODY_AT, kinds_of
 from kvstore.codec.results import REVISIONS_AT
+from kvstore.codec.routing import hash64
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.service.hot_keys import HotKeySketch, counter_indexes
@@ -255,7 +256,9 @@ class LoadTracker:
             indexes = counter_indexes(key)
             weights[key] = sum(ranking.weight(indexes) for ranking in rankings)
         span_s = max(1.0, now_s - self._windows[0].began_s)
-        hottest = sorted(weights, key=lambda key: (-weights[key], key))[:count]
+        # The hash decides which ties are cut off: by key, one hash tag would crowd out the others.
+        hottest = sorted(weights, key=lambda key: (-weights[key], hash64(key)))[:count]
+        hottest.sort(key=lambda key: (-weights[key], key))
         return [KeyLoad(key, weights[key] / span_s) for key in hottest]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
 from types import SimpleNamespace
@@ -86,6 +87,19 @@ def test_a_joining_node_gets_its_share_and_then_polling_slows_down() -> None:
     leader.cluster.join("n5")
     leader.wait(0.2)
     assert not leader.planning.is_settled, "a new map triggers planning at once"
+
+
+def test_leaders_end_up_even_although_the_meta_leader_keeps_changing() -> None:
+    cluster = settled(elastic(3))
+    for number in range(4, 9):
+        cluster.join(f"n{number}")
+    for _ in range(100):
+        Leader(cluster).wait(0.3)
+    led = Counter(info.preferred_leader for info in cluster.map.partitions)
+    assert list(led.values()) == [2] * 8
+    before, leader = cluster.map, Leader(cluster)
+    leader.wait(5)
+    assert (cluster.map, leader.planning.is_settled) == (before, True)
 
 
 def test_only_a_leader_that_knows_the_newest_map_changes_it() -> None:

@@ -271,7 +271,8 @@ def _gather(options: Options, args: Namespace) -> int:
 def add_spread(parser: Parser) -> None:
     """Have all nodes lead about the same number of partitions.
 
-    A new cluster begins like this. The command waits as kvstore leaders gather does.
+    A node with a higher weight leads more. Partitions that are hot now get different leaders. The
+    command waits as kvstore leaders gather does.
 
     examples:
       kvstore leaders spread

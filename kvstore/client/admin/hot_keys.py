@@ -6,14 +6,18 @@ Each node tracks its own hot keys. A key that is read from several replicas is h
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from types import MappingProxyType
 from typing import Final, Literal, Protocol, get_args
 
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import RetryVerdict, classify_error
-from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.ids import NodeId, PartitionId
+from kvstore.cluster.partition.hot_partitions import count_shared, hot_partitions
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.cluster.partition.placement import spread_leaders
 from kvstore.codec.routing import partition_for
 from kvstore.codec.tags import routing_key
 from kvstore.codec.text import to_cell
@@ -27,15 +31,14 @@ HotBy = Literal["reads", "writes", "bytes"]
 LIMIT_MAX: Final = 64
 """The number of hot keys that each node tracks."""
 
-_HOT_FACTOR: Final = 4
-"""A partition is hot at this multiple of the average load."""
-_SHARE_MIN: Final = 0.1
-"""A partition with a smaller share of all operations never counts as hot."""
-_PER_S_MIN: Final = 100
-"""Below this total rate no partition is hot, because a few operations prove nothing."""
+_HOT_SPOT_FACTOR: Final = 4
+"""A partition is reported at this multiple of the average load, even if it has its own leader."""
 _DOMINANT_KEY_SHARE: Final = 0.3
 """A key with this share of its partition's load is considered the cause of that load."""
+_DOMINANT_TAG_SHARE: Final = 0.7
+"""A hash tag with this share of the load of a partition's hot keys is considered the cause."""
 _KEYS_SHOWN: Final = 3
+_NO_CAUSE: Final = "none of its keys stands out"
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +77,13 @@ async def fetch_hot_keys(
         raise InvalidArgument(f"by is {by!r}; it must be one of {get_args(HotBy)}")
     if not 1 <= limit <= LIMIT_MAX:
         raise InvalidArgument(f"limit is {limit}; it must be from 1 to {LIMIT_MAX}")
+    return (await _fetch_all_hot_keys(connections, cluster_map, by, timeout_s))[:limit]
+
+
+async def _fetch_all_hot_keys(
+    connections: ConnectionPool, cluster_map: ClusterMap, by: HotBy, timeout_s: float
+) -> tuple[HotKey, ...]:
+    """Returns the hot keys of every responding node, hottest first."""
     request = pb.HotKeysRequest(by=f"HOT_BY_{by.upper()}")
 
     async def fetch(node: NodeInfo) -> pb.HotKeysResponse | CallFailed:
@@ -97,7 +107,7 @@ async def fetch_hot_keys(
         for each in response.keys:
             per_s[each.key] = per_s.get(each.key, 0) + each.per_s
     partitions = len(cluster_map.partitions)
-    hottest = sorted(per_s, key=lambda key: (-per_s[key], key))[:limit]
+    hottest = sorted(per_s, key=lambda key: (-per_s[key], key))
     return tuple(
         HotKey(
             key,
@@ -110,7 +120,11 @@ async def fetch_hot_keys(
 
 
 class PartitionLoad(Protocol):
-    """The request rates in the status of a partition."""
+    """The leader and the request rates in the status of a partition."""
+
+    @property
+    def leader(self) -> NodeId | None:
+        """The node that leads the partition."""
 
     @property
     def reads_per_s(self) -> float:
@@ -126,46 +140,78 @@ async def find_hot_spots(
     cluster_map: ClusterMap,
     groups: Sequence[PartitionLoad],
     timeout_s: float,
+    weights: Mapping[int, int] = MappingProxyType({}),
 ) -> tuple[HotSpot, ...]:
     """Returns the partitions with far more than their share of the load, hottest first.
 
-    `groups` is the status of all partitions. Hot keys are fetched only if a partition is hot.
+    `groups` is the status of all partitions. `weights` has the nodes' weights by replica id, which
+    a client's map lacks. Hot keys are fetched only if a partition is hot.
     """
     rates = [group.reads_per_s + group.writes_per_s for group in groups]
-    total = sum(rates)
-    threshold = max(_SHARE_MIN, _HOT_FACTOR / len(rates)) * total
-    hot = [partition for partition, rate in enumerate(rates) if rate >= threshold]
-    if total < _PER_S_MIN or not hot:
+    crowded = _advice_on_leaders(_with_weights(cluster_map, weights), groups, hot_partitions(rates))
+    hot = {*hot_partitions(rates, _HOT_SPOT_FACTOR), *crowded}
+    if not hot:
         return ()
     read: Sequence[HotKey] = ()
     written: Sequence[HotKey] = ()
     problem = ""
     try:
         read, written = await asyncio.gather(
-            fetch_hot_keys(connections, cluster_map, "reads", LIMIT_MAX, timeout_s),
-            fetch_hot_keys(connections, cluster_map, "writes", LIMIT_MAX, timeout_s),
+            _fetch_all_hot_keys(connections, cluster_map, "reads", timeout_s),
+            _fetch_all_hot_keys(connections, cluster_map, "writes", timeout_s),
         )
     except KVStoreError as error:
         problem = f"its hot keys could not be fetched: {error}"
     spots = []
-    for partition in sorted(hot, key=lambda partition: -rates[partition]):
+    for partition in sorted(hot, key=lambda partition: (-rates[partition], partition)):
         group = groups[partition]
         is_read = group.reads_per_s >= group.writes_per_s
         own = [each for each in (read if is_read else written) if each.partition == partition]
         per_s = max(group.reads_per_s, group.writes_per_s)
         advice = problem or advice_on(own, per_s, is_read=is_read)
-        spots.append(
-            HotSpot(
-                PartitionId(partition), rates[partition] / total, tuple(own[:_KEYS_SHOWN]), advice
-            )
-        )
+        if on_leaders := crowded.get(partition):
+            advice = on_leaders if advice == _NO_CAUSE else f"{on_leaders}; {advice}"
+        share = rates[partition] / sum(rates)
+        spots.append(HotSpot(partition, share, tuple(own[:_KEYS_SHOWN]), advice))
     return tuple(spots)
+
+
+def _with_weights(cluster_map: ClusterMap, weights: Mapping[int, int]) -> ClusterMap:
+    if not cluster_map.level or all(weight <= 1 for weight in weights.values()):
+        return cluster_map
+    nodes = [replace(node, weight=weights.get(node.replica) or 1) for node in cluster_map.nodes]
+    return replace(cluster_map, nodes=tuple(nodes))
+
+
+def _advice_on_leaders(
+    cluster_map: ClusterMap, groups: Sequence[PartitionLoad], hot: Sequence[PartitionId]
+) -> dict[PartitionId, str]:
+    """Returns advice for the `hot` partitions that share a leader, if a spread would part any.
+
+    A spread changes only preferred leaders, so it cannot help while other nodes stand in for them.
+    """
+    before = {each: cluster_map.partitions[each].preferred_leader for each in hot}
+    names = {node.replica: node.node_id for node in cluster_map.nodes}
+    led = {each: leader for each, leader in before.items() if groups[each].leader == names[leader]}
+    if not count_shared(led.values()):
+        return {}
+    changes = spread_leaders(cluster_map, hot=hot)
+    after = [changes.get(each, leader) for each, leader in before.items()]
+    if count_shared(after) >= count_shared(before.values()):
+        return {}
+    counts = Counter(led.values())
+    return {
+        each: f"run `kvstore leaders spread` to separate the {counts[leader]} hot partitions that"
+        f" {names[leader]} leads"
+        for each, leader in led.items()
+        if counts[leader] > 1
+    }
 
 
 def advice_on(keys: Sequence[HotKey], per_s: float, *, is_read: bool) -> str:
     """Returns advice for a partition with these hot keys and `per_s` reads or writes a second."""
     if not keys:
-        return "none of its keys stands out"
+        return _NO_CAUSE
     if keys[0].per_s >= _DOMINANT_KEY_SHARE * per_s:
         if is_read:
             return (
@@ -173,10 +219,13 @@ def advice_on(keys: Sequence[HotKey], per_s: float, *, is_read: bool) -> str:
                 " (consistency session or stale)"
             )
         return "write the key less often, or split it into several keys and read them together"
-    tags = [routing_key(each.key) for each in keys[:_KEYS_SHOWN]]
-    if len(tags) > 1 and len(set(tags)) == 1:
-        tag = to_cell(tags[0])
+    by_tag: dict[bytes, list[float]] = {}
+    for each in keys:
+        by_tag.setdefault(routing_key(each.key), []).append(each.per_s)
+    tag, tagged = max(by_tag.items(), key=lambda item: sum(item[1]))
+    if len(tagged) > 1 and sum(tagged) >= _DOMINANT_TAG_SHARE * sum([each.per_s for each in keys]):
         return (
-            f"its hot keys share the hash tag {{{tag}}}, which keeps them together: use finer tags"
+            f"its hot keys share the hash tag {{{to_cell(tag)}}}, which keeps them together: use"
+            " finer tags"
         )
-    return "none of its keys stands out"
+    return _NO_CAUSE

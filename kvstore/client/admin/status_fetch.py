@@ -74,7 +74,10 @@ async def fetch_status(
     links = _links(nodes, received)
     reports = QuorumReports(cluster_map, received, links)
     groups = list(_group_statuses(cluster_map, members, leaders, received, reports))
-    hot_spots = await find_hot_spots(connections, cluster_map, groups[1:], STATUS_TIMEOUT_S)
+    weights = {node.replica_id: node.weight for each in received for node in each.shape.nodes}
+    hot_spots = await find_hot_spots(
+        connections, cluster_map, groups[1:], STATUS_TIMEOUT_S, weights
+    )
     meta, *partitions = _with_silent_leaders(groups, nodes, received)
     if shape := _shape(cluster_map, leaders, received):  # a client's map does not say who votes
         learners = {name for name, node in shape.nodes.items() if not node.votes}
@@ -308,7 +311,7 @@ def leaders_in(responses: Sequence[admin_pb2.StatusResponse]) -> Leaders:
     return leaders
 
 
-def _rates(
+def group_rates(
     responses: Sequence[admin_pb2.StatusResponse],
 ) -> dict[GroupId, tuple[float, float, float]]:
     """Returns each group's reads, writes and bytes per second, summed over its members."""
@@ -338,7 +341,7 @@ def _group_statuses(
         for response in responses
         for replica in response.replicas
     }
-    known_rates = _rates(responses)
+    known_rates = group_rates(responses)
     for group, replicas in members.items():
         nodes = tuple(names[replica] for replica in replicas)
         members_now = [*replicas, *(leaders[group][1].voter_ids if group in leaders else ())]

@@ -1097,7 +1097,10 @@ class Client(ThreadedClient[V]):
         )
 
     def spread_leaders(self, *, timeout_s: float | None = None) -> LeaderPlacement:
-        """Spreads the partition leaders evenly over all nodes, as in a new cluster."""
+        """Spreads the partition leaders evenly over all nodes, by their weights.
+
+        Partitions that are hot now get different leaders, as far as even counts allow.
+        """
         return self._background.run(self._client.spread_leaders(timeout_s=timeout_s), timeout_s)
 
     def reshape(

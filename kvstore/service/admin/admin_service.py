@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict
 from typing import Final
 
@@ -12,6 +12,7 @@ from kvstore.cluster.ids import (
     META_GROUP,
     GroupId,
     NodeId,
+    PartitionId,
     partition_of,
     replica_of,
 )
@@ -75,6 +76,7 @@ class AdminService:
             this_node, self.own_status, open_channel, self.meta_calls
         )
         self._shape: Callable[[], pb.Shape | None] = lambda: None
+        self._hot_partitions: Callable[[], Awaitable[Sequence[PartitionId]]] | None = None
 
     def handler(self, *others: object) -> Methods:
         """Returns the RPC handlers. `others` implement the remaining Admin methods."""
@@ -86,6 +88,12 @@ class AdminService:
         """Sets the callback that supplies the `shape` field of the node's status: the placement of
         partitions on nodes, and the pending moves."""
         self._shape = shape
+
+    def set_hot_partitions_source(
+        self, hot: Callable[[], Awaitable[Sequence[PartitionId]]]
+    ) -> None:
+        """Sets the callback that finds the partitions which a spread of leaders separates."""
+        self._hot_partitions = hot
 
     async def status(self, request: pb.StatusRequest, _context: Context) -> pb.StatusResponse:
         """Returns the status of this node and its replicas."""
@@ -211,10 +219,18 @@ class AdminService:
             raise Unavailable("this node does not lead the meta group")
         if host.meta.map is None:
             raise Unavailable("the cluster is still starting")
-        if command := _leaders_command(host.meta.map, name):
-            await self.meta_calls.propose(
-                command, lambda newest: not _leaders_command(newest, name) or None
-            )
+        is_spread = host.meta.map.node(NodeId(name)) is None
+        hot = await self._hot_partitions() if is_spread and self._hot_partitions else ()
+        command = _leaders_command(host.meta.map, name, hot)
+        if command is None:
+            return
+
+        def is_applied(newest: ClusterMap) -> bool:
+            wanted = command.leaders.items()
+            is_set = all(newest.replicas_of(partition)[0] == each for partition, each in wanted)
+            return is_set and not _leaders_command(newest, name)
+
+        await self.meta_calls.propose(command, lambda newest: is_applied(newest) or None)
 
     def _scrub_progress(self, group: GroupId, begin: bool) -> pb.ScrubProgress:
         """Returns the progress of the scrub (comparison of replicas) of `group`. With `begin`,
@@ -295,10 +311,11 @@ def _scrub_result(result: ScrubResult) -> pb.ScrubResult:
 
 
 def _leaders_command(
-    cluster_map: ClusterMap, name: str
+    cluster_map: ClusterMap, name: str, hot: Sequence[PartitionId] = ()
 ) -> GatherLeaders | SetPreferredLeaders | None:
     """Returns the command that gathers the leaders on the node or in the zone `name` or, if that is
-    empty, spreads them evenly. Returns None if the map already says so."""
+    empty, spreads them evenly and separates the `hot` partitions. Returns None if the map already
+    says so."""
     named, node = cluster_map.replicas_named(name), cluster_map.node(NodeId(name))
     if name and not named:
         nodes = ", ".join(sorted(each.node_id for each in cluster_map.nodes))
@@ -310,7 +327,7 @@ def _leaders_command(
     changes = (
         concentrate_leaders(cluster_map, node.replica)
         if node
-        else spread_leaders(cluster_map, named)
+        else spread_leaders(cluster_map, named, hot)
     )
     if cluster_map.level >= SLOW_LINKS and name != cluster_map.gathered_on:
         return GatherLeaders(changes, name)

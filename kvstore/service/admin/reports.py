@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
-from kvstore.client.admin.status_fetch import leaders_in
+from kvstore.client.admin.status_fetch import STATUS_TIMEOUT_S, group_rates, leaders_in
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
-from kvstore.cluster.ids import GroupId, MemberId, ReplicaId
-from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation
+from kvstore.cluster.ids import GroupId, MemberId, PartitionId, ReplicaId
+from kvstore.cluster.partition.hot_partitions import hot_partitions
+from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation, partition_rates
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.service.node_context import NodeContext
 
@@ -92,17 +94,28 @@ class StatusReports:
         return ticks * self._this_node.tick_ms / 1000
 
     def groups(self) -> dict[GroupId, GroupReport]:
-        """Returns the leader, voters, up-to-date members and estimated size of each Raft group that
-        had a leader at the last poll."""
+        """Returns the leader, voters, up-to-date members, estimated size and load of each Raft
+        group that had a leader at the last poll."""
+        rates = group_rates(list(self._statuses.values()))
         return {
             group: GroupReport(
                 leader,
                 frozenset(map(MemberId, status.voter_member_ids)),
                 frozenset(map(MemberId, status.ready_member_ids)),
                 self._partition_bytes(leader),
+                sum(rates[group][:2]),
             )
             for group, (leader, status) in leaders_in(list(self._statuses.values())).items()
         }
+
+    async def hot_partitions(self) -> list[PartitionId]:
+        """Polls the nodes, and returns the partitions with much of the load, hottest first. If a
+        node is slow to respond, the previous poll decides."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(STATUS_TIMEOUT_S):
+                await self.refresh()
+        cluster_map = self._this_node.host.meta.map
+        return hot_partitions(partition_rates(cluster_map, self.groups())) if cluster_map else []
 
     def _partition_bytes(self, leader: ReplicaId) -> int:
         """Estimates the size of a partition as the average on node `leader`.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, cast
 
 import pytest
@@ -10,7 +11,7 @@ from kvstore.client.admin.hot_keys import HotKey, advice_on, fetch_hot_keys, fin
 from kvstore.client.admin.status import GroupStatus
 from kvstore.cluster.ids import PartitionId, group_of
 from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import key_hash, partition_for
 from kvstore.errors import InvalidArgument, Outcome, PermissionDenied, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import OUTCOME_KEY, PERMISSION_DENIED_REASON, REASON_KEY, CallFailed, Code
@@ -31,6 +32,7 @@ def hot(key: bytes, per_s: float) -> HotKey:
         ([hot(b"a", 50)], False, "split it into several keys"),
         ([hot(b"{t}a", 9), hot(b"{t}b", 9)], True, "share the hash tag {t}"),
         ([hot(b"a", 9), hot(b"b", 9)], True, "none of its keys stands out"),
+        ([hot(b"x", 9), *(hot(b"{t}%d" % n, 5) for n in range(9))], True, "the hash tag {t}"),
         ([], True, "none of its keys stands out"),
     ],
 )
@@ -113,3 +115,51 @@ async def test_even_or_low_load_is_no_hot_spot_and_queries_no_node(rates: dict[i
     nodes = Nodes()
     assert await find_hot_spots(cast("Any", nodes), MAP, groups(rates), 1.0) == ()
     assert not nodes.calls
+
+
+def led(rates, stand_in=None):
+    """Returns groups that are led by their preferred leaders, or else all by `stand_in`."""
+    return [
+        replace(group, leader=stand_in or f"n{info.preferred_leader}")
+        for group, info in zip(groups(rates), MAP.partitions, strict=True)
+    ]
+
+
+OF_N1, OF_N2, OF_N3 = (
+    [info.partition for info in MAP.partitions if info.preferred_leader == node]
+    for node in (1, 2, 3)
+)
+
+
+@pytest.mark.parametrize("count", [2, 3, 5])
+async def test_a_spread_is_advised_for_hot_partitions_that_share_a_leader(count):
+    rates = dict.fromkeys(OF_N1[:count], 500)
+    spots = await find_hot_spots(Nodes({}, {}, {}, {}), MAP, led(rates), 1.0)
+    advice = f"run `kvstore leaders spread` to separate the {count} hot partitions that n1 leads"
+    assert {spot.partition: spot.advice for spot in spots} == dict.fromkeys(rates, advice)
+
+
+@pytest.mark.parametrize(
+    ("hot", "stand_in", "weights"),
+    [
+        ([OF_N1[0], OF_N2[0]], None, {}),
+        ([OF_N1[0], OF_N2[0]], "n1", {}),
+        ([*OF_N1[:2], OF_N2[0], OF_N3[0]], None, {}),
+        (OF_N1[:2], None, {1: 64}),
+    ],
+    ids=["apart", "a stand-in leads", "more than nodes", "one node must lead all"],
+)
+async def test_a_spread_is_not_advised_if_it_would_separate_nothing(hot, stand_in, weights):
+    status = led(dict.fromkeys(hot, 500), stand_in)
+    spots = await find_hot_spots(Nodes(), replace(MAP, level=1), status, 1.0, weights)
+    assert not any("spread" in spot.advice for spot in spots)
+
+
+async def test_each_hot_tag_is_named_although_another_has_64_hotter_keys():
+    tags = [b"{a}", b"{b}", b"{c}"]
+    reports = [{tag + b"%d" % n: 9 - place for n in range(64)} for place, tag in enumerate(tags)]
+    rates = {partition_for(tag, PARTITIONS): 5000 for tag in tags}
+    spots = await find_hot_spots(Nodes(*reports, {}), MAP, groups(rates), 1.0)
+    advice = {spot.partition: spot.advice for spot in spots}
+    for tag in tags:
+        assert f"share the hash tag {tag.decode()}" in advice[partition_for(tag, PARTITIONS)]

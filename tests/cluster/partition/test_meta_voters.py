@@ -124,6 +124,4 @@ def test_a_voter_in_a_crowded_zone_gives_its_vote_to_one_in_another() -> None:
     cluster.map = replace(cluster.map, nodes=tuple(nodes))
     cluster.converge()
     assert cluster.map.voters == (1, 3, 4)
-    assert [type(command) for command in cluster.commands if command not in cluster.moves] == [
-        SetMetaVoters
-    ]
+    assert [type(command) for command in cluster.commands].count(SetMetaVoters) == 1

@@ -6,6 +6,7 @@ import re
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -81,6 +82,18 @@ async def test_leaders_are_gathered_and_spread_each_by_one_command() -> None:
     assert sorted(spread) == [1, 1, 2, 2, 3, 3]
     assert await leader.prefer_leaders("") == spread
     assert leader.proposed == 2
+
+
+async def test_a_spread_separates_hot_partitions_with_one_command() -> None:
+    leader = Leader(map_of(3, 9))
+    hot = [number for number, each in enumerate(await leader.prefer_leaders("")) if each == 1]
+    leader.service.set_hot_partitions_source(AsyncMock(return_value=hot))
+    spread = await leader.prefer_leaders("")
+    assert [sorted(spread[each] for each in hot), sorted(spread)] == [
+        [1, 2, 3],
+        [1, 1, 1, 2, 2, 2, 3, 3, 3],
+    ]
+    assert (await leader.prefer_leaders(""), leader.proposed) == (spread, 1)
 
 
 async def test_the_error_for_an_unknown_node_lists_the_existing_nodes() -> None:

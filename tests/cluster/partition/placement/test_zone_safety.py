@@ -193,13 +193,25 @@ def test_corrective_moves_wait_for_the_upgrade_and_while_rebalancing_is_paused()
 
 def test_a_small_zone_is_not_filled_up_and_the_plan_says_that_it_needs_a_node():
     cluster = upgraded("aaaaaaabc")
+    cluster.partition_bytes = 1024 * MIB
     for _ in range(200):
-        cluster.free_bytes[8] = SETTINGS.reserve_bytes + (15 - loads(cluster)[8]) * MIB
+        cluster.free_bytes[8] = SETTINGS.reserve_bytes + (15 - loads(cluster)[8]) * 1024 * MIB
         last = cluster.step()
     assert (loads(cluster)[8], loads(cluster)[9], last.commands) == (10, 16, ())
     assert "zone b needs a running node with more free space" in last.waiting[WHOLE_CLUSTER]
     cluster.join("new", "b")
     assert_settles_safely(cluster)
+
+
+@pytest.mark.parametrize("disk_mib", range(175, 300, 25))
+def test_the_compactions_of_a_small_node_move_no_partition_back_and_forth(disk_mib):
+    cluster = founded("aabc")
+    cluster.partition_bytes = 4 * MIB
+    for garbage_mib in (0, 100) * 3:
+        cluster.commands.clear()
+        cluster.disk_bytes[4] = (disk_mib - garbage_mib) * MIB
+        cluster.converge()
+    assert cluster.moves == []
 
 
 def test_replicas_are_restored_while_a_zone_is_down_and_return_with_it():
