@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from kvstore.errors import ConfigurationError, InvariantViolation
+from kvstore.errors import ConfigurationError, InvariantViolation, Unavailable
 from kvstore.local import LocalCluster, ProcessState
-from kvstore.local.state import has_cluster
+from kvstore.local.state import has_cluster, read_state
+from kvstore.local.throttle import Throttle
 from kvstore.parsing.values import split_list
 from kvstore.proof.chaos.commands import in_thread
 from kvstore.proof.chaos.leftovers import Leftovers
@@ -27,6 +28,7 @@ class ProcessTarget(ChaosTarget):
         self._cluster: LocalCluster | None = None
         self._stopped: set[str] = set()
         """The nodes that a fault has killed or stopped."""
+        self._throttles: dict[str, Throttle] = {}
 
     @property
     def cluster(self) -> LocalCluster:
@@ -58,12 +60,27 @@ class ProcessTarget(ChaosTarget):
         self._stopped.clear()
 
     async def pause(self, node: str) -> None:
-        """Sends SIGSTOP to the node."""
+        """Sends SIGSTOP to the node. Ends its throttling, which would resume it."""
+        await self.unthrottle(node)
         await in_thread(self.cluster.pause, node)
 
     async def resume(self, node: str) -> None:
         """Sends SIGCONT to the node."""
         await in_thread(self.cluster.resume, node)
+
+    async def throttle(self, node: str, share: float) -> None:
+        """Pauses and resumes the node many times a second."""
+        await self.unthrottle(node)
+        process = read_state(self.cluster.data_dir).nodes[node].process
+        if process is None:
+            raise Unavailable(f"{node} is down")
+        self._throttles[node] = throttle = Throttle(process, share)
+        await in_thread(throttle.start)
+
+    async def unthrottle(self, node: str) -> None:
+        """Lets the node run freely again."""
+        if throttle := self._throttles.pop(node, None):
+            await in_thread(throttle.stop)
 
     async def describe_crashed_node(self) -> str | None:
         """Describes a node that exited although no fault stopped it, or returns None."""
@@ -147,7 +164,7 @@ class RunningTarget(ProcessTarget):
                 f"the cluster at {self._endpoints} was not started by this run, so faults need "
                 "--i-own-this-cluster"
             )
-        if part is not ClusterPart.PROCESSES:
+        if part not in (ClusterPart.PROCESSES, ClusterPart.CPU):
             return (
                 "faults can reach only the processes of a running cluster, not its network, "
                 "clocks or data; leave --endpoints out for a cluster that this command starts "

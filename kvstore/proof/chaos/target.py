@@ -28,6 +28,8 @@ class ClusterPart(Enum):
     """
 
     PROCESSES = auto()
+    CPU = auto()
+    """The CPU time that a node's process gets."""
     NODE_CONNECTIVITY = auto()
     """A node's connection to all other nodes and to the clients."""
     LINKS = auto()
@@ -171,6 +173,14 @@ class ChaosTarget(ABC):
     async def resume(self, node: str) -> None:
         """Resumes a node that `pause` suspended."""
         self._raise_unsupported(f"resume {node}")
+
+    async def throttle(self, node: str, share: float) -> None:
+        """Lets a node's process run for only `share` of the time."""
+        self._raise_unsupported(f"throttle {node}")
+
+    async def unthrottle(self, node: str) -> None:
+        """Ends the throttling of a node, if it has not ended with a pause or an exit."""
+        self._raise_unsupported(f"unthrottle {node}")
 
     async def power_off(self, node: str) -> None:
         """Cuts the power of a node's host, so that its connections are not even reset."""

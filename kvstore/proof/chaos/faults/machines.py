@@ -1,4 +1,4 @@
-"""Faults of machines: full disks, slow disks and wrong clocks."""
+"""Faults of machines: full disks, slow disks, slow CPUs and wrong clocks."""
 
 from __future__ import annotations
 
@@ -51,6 +51,28 @@ class SlowReads(Fault):
         """Ends the delay."""
         for node in self._victims:
             await self.target.delay_reads(node, 0.0)
+
+
+class SlowCpu(Fault):
+    """A node runs for only a small share of the time, as on a throttled machine."""
+
+    name = "slow-cpu"
+    breaks = ClusterPart.CPU
+    duration_range_s = (4.0, 10.0)
+    can_last = True
+    _victim: str | None = None
+
+    async def begin(self) -> InjectedFault:
+        """Lets one node run for a quarter to a twentieth of the time."""
+        self._victim = victim = self.round.nodes[0]
+        share = _log_uniform(Random(self.round.strength), 0.05, 0.25)
+        await self.target.throttle(victim, share)
+        return InjectedFault((victim,), f"runs {share:.0%} of the time")
+
+    async def heal(self) -> None:
+        """Lets the node run freely again."""
+        if self._victim is not None:
+            await self.target.unthrottle(self._victim)
 
 
 class MovedClocks(Fault):
