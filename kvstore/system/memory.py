@@ -19,6 +19,8 @@ from typing import Final
 GROWTH_BYTES_MAX: Final = 64 << 20
 REST_FACTOR: Final = 20
 """The pause after a release, as a multiple of the CPU time that the release took."""
+LONG_REST_FACTOR: Final = 400
+"""The same multiple while the process only returns to its size before the release."""
 CHECK_INTERVAL_S: Final = 0.05
 
 
@@ -39,24 +41,42 @@ def release_memory() -> None:
 
 
 class MemoryReleaser:
-    """Releases memory when the process is `growth_bytes_max` above its lowest size."""
+    """Releases memory when the process is `growth_bytes_max` above its lowest size.
+
+    A busy process takes released pages right back, which costs page faults and lowers no peak. So
+    the releaser rests longer while the process stays within its recent peak.
+    """
 
     def __init__(self, growth_bytes_max: int) -> None:
         self._growth_bytes_max = growth_bytes_max
         self._lowest_bytes = resident_bytes()
         """The lowest resident memory since the last release."""
-        self._rests_until_s = 0.0
+        self._peak_bytes = 0
+        """The size at the last release that came without a long rest. A size that was reached
+        during a long rest does not count, or garbage would raise this limit step by step."""
+        self._rests_until_s = self._rests_long_until_s = 0.0
+        self._has_rested_long = False
 
     def check(self) -> None:
         """Releases memory if the process has grown, unless the last release is too recent."""
-        resident = resident_bytes()
+        resident, now_s = resident_bytes(), monotonic()
         self._lowest_bytes = min(self._lowest_bytes, resident)
-        has_grown = resident - self._lowest_bytes >= self._growth_bytes_max
-        if has_grown and monotonic() >= self._rests_until_s:
-            began_s = thread_time()
-            release_memory()
-            self._rests_until_s = monotonic() + REST_FACTOR * (thread_time() - began_s)
-            self._lowest_bytes = resident_bytes()
+        if resident - self._lowest_bytes < self._growth_bytes_max or now_s < self._rests_until_s:
+            return
+        if resident <= self._peak_bytes and now_s < self._rests_long_until_s:
+            self._has_rested_long = True
+            return
+        if not self._has_rested_long:
+            self._peak_bytes = resident
+        self._release()
+
+    def _release(self) -> None:
+        began_s = thread_time()
+        release_memory()
+        took_s, now_s = thread_time() - began_s, monotonic()
+        self._rests_until_s = now_s + REST_FACTOR * took_s
+        self._rests_long_until_s = now_s + LONG_REST_FACTOR * took_s
+        self._lowest_bytes, self._has_rested_long = resident_bytes(), False
 
 
 @contextmanager
