@@ -180,9 +180,12 @@ class _OpenTelemetrySpan:
     def record_send(self, address: str) -> None:
         """Implements `CallerSpan.record_send`: records the node's address."""
         host, _, port = address.rpartition(":")
-        self._span.set_attributes({"server.address": host.strip("[]"), "server.port": int(port)})
+        if self._span.is_recording():  # the cleanup of a commit is sent after its span has ended
+            attributes = {"server.address": host.strip("[]"), "server.port": int(port)}
+            self._span.set_attributes(attributes)
 
     def record_retry(self, address: str, reason: str) -> None:
         """Implements `CallerSpan.record_retry`: records a retry event and the new address."""
-        self._span.add_event("retry", {"kvstore.reason": reason, "server.address": address})
+        if self._span.is_recording():
+            self._span.add_event("retry", {"kvstore.reason": reason, "server.address": address})
         self.record_send(address)

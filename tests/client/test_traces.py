@@ -14,6 +14,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 
 from kvstore import AsyncClient, Client, ClientTraces, NotANumber, Put
+from kvstore.codec.command import OperationKind
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client.fake_cluster import FakeCluster
 from tests.client.memory_world import CallFault, World
@@ -149,6 +150,22 @@ def test_retries_are_recorded_as_span_events() -> None:
     assert [event.name for event in events] == ["retry"] * (len(world.sent) - 1)
     reasons = [(event.attributes or {})["kvstore.reason"] for event in events]
     assert reasons[:2] == ["again", "unknown"]
+
+
+def test_a_write_that_outlives_its_span_leaves_the_span_alone(caplog) -> None:
+    program, world = Program(), World(iter((CallFault.REFUSED,)))
+
+    async def main() -> None:
+        async with world.client(traces=program.traces) as kv:
+            dispatcher, deadline_s = await kv._core.begin(None)
+            with program.tracer.start_as_current_span("commit"):
+                cleanup = dispatcher.write_in_background(
+                    OperationKind.PUT, b"a", b"", deadline_s, 1
+                )
+            await cleanup
+
+    world.run(main)
+    assert (len(world.sent), caplog.messages) == (2, [])
 
 
 def test_without_opentelemetry_the_client_works_and_tracing_says_what_to_install() -> None:
