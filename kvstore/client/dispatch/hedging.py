@@ -1,8 +1,8 @@
 """What a client does about a slow call: wait for it, or send a *hedge* beside it.
 
 A hedge carries the same operations, and writes keep their request id. The first result counts, and
-the loser is cancelled. A call is hedged after one to two seconds, and again whenever its age has
-doubled, as far as the `HedgeBudget` allows:
+the loser is cancelled. A call is hedged after one to two seconds, or from half a second on if any
+replica may serve it, and again whenever its age has doubled, as far as the `HedgeBudget` allows:
 
 | the call | no bytes move | bytes move slowly |
 | --- | --- | --- |
@@ -13,8 +13,8 @@ doubled, as far as the `HedgeBudget` allows:
 A read needs no budget to leave its replica, unless both replicas last responded slowly, as in an
 overload.
 
-A call makes *progress* if its bytes move, or if the leader reports that it is replicating. Only
-progress extends the timeouts of bulk jobs, and the leases of transactions.
+A call makes *progress* if its bytes move, or if two reports of the leader show it replicating the
+same entry. Only progress extends the timeouts of bulk jobs, and the leases of transactions.
 """
 
 from __future__ import annotations
@@ -23,7 +23,14 @@ import asyncio
 from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.lane import LARGE_WRITE_S_MAX, SLOW_S, BatchRpc, CallSections, Lane
+from kvstore.client.dispatch.lane import (
+    LARGE_WRITE_S_MAX,
+    SLOW_S,
+    BatchRpc,
+    CallSections,
+    Lane,
+    Queue,
+)
 from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
 from kvstore.client.transport.channel import STATUS
 from kvstore.cluster.ids import group_of
@@ -36,6 +43,9 @@ HEDGE_S_MAX: Final = 2.0
 _HEDGE_LATENCIES: Final = 4
 _REVIEW_S_PER_PART: Final = 0.0005
 """A call with many partitions is considered for hedging less often, to save CPU time."""
+_CONFIRM_S: Final = SLOW_S / 2
+"""A backlog that lasts this long is more than small writes. A large write waits outside the log
+only behind half a second of other entries (replica/bulk_writes.py)."""
 UPLOADS_MAX: Final = 3
 """Further uploads of the same write are no progress."""
 
@@ -54,10 +64,21 @@ class HedgingLane(Lane):
     def _request_map_refresh(self) -> None:
         self._dispatcher.refresher.request(self.connection.address)
 
+    def _ask_for_leaders(self, queues: list[Queue]) -> None:
+        addresses = self._routing.addresses_of([queue.partition for queue in queues])
+        self._dispatcher.refresher.request(self.connection.address, addresses)
+
     @property
     def _hedge_after_s(self) -> float:
         usual_s = max(self._latency_s, self._fastest_s)
         return min(HEDGE_S_MAX, max(HEDGE_S_MIN, _HEDGE_LATENCIES * usual_s))
+
+    def _patience_s(self, call: BatchRpc) -> float:
+        """Returns when to hedge `call`. A read soon leaves a replica that sends nothing at all."""
+        if self.kind.allows_any_replica and not call.moved_s:
+            usual_s = max(self._latency_s, self._fastest_s)
+            return min(HEDGE_S_MAX, max(SLOW_S, _HEDGE_LATENCIES * usual_s))
+        return self._hedge_after_s
 
     # --- progress
 
@@ -87,7 +108,7 @@ class HedgingLane(Lane):
 
     async def _ask_about_writes(self) -> None:
         """Asks the node whether it is replicating the large writes that have been sent."""
-        asked_s = self._loop.time()
+        asked_s, pause_s = self._loop.time(), SLOW_S
         try:
             request = admin_pb2.StatusRequest()
             status = await self.connection.call(STATUS, request, 2 * self._hedge_after_s)
@@ -95,39 +116,57 @@ class HedgingLane(Lane):
             pass
         else:
             for call in self._calls:
-                if call.cost_bytes > SMALL_BYTES and call.quiet_s(asked_s) >= SLOW_S:
-                    self._on_report(call, status)
-        await asyncio.sleep(SLOW_S)
+                is_asked_about = call.cost_bytes > SMALL_BYTES and call.quiet_s(asked_s) >= SLOW_S
+                if is_asked_about and not self._on_report(call, status):
+                    pause_s = _CONFIRM_S
+        await asyncio.sleep(pause_s)
 
-    def _on_report(self, call: BatchRpc, status: admin_pb2.StatusResponse) -> None:
+    def _on_report(self, call: BatchRpc, status: admin_pb2.StatusResponse) -> bool:
+        """Records whether `call` is lost or makes progress. Returns False if that is still open."""
         led = [each for each in status.replicas if each.role == "leader"]
         # A large write may wait outside its log, behind the entries of any other partition.
-        has_backlog = any(each.last_index > each.applied_index for each in led)
-        call.is_lost = not has_backlog and not status.disk_wait_share
+        behind = [each for each in led if each.last_index > each.applied_index]
+        call.is_lost = not behind and not status.disk_wait_share
+        earlier = call.backlog or {}
+        call.backlog = {each.group_id: each.last_index for each in behind}
+        # Small writes, such as renewals, are in some backlog now and then, but never for long.
+        is_lasting = any(each.applied_index < earlier.get(each.group_id, 0) for each in behind)
+        if not (is_lasting or status.disk_wait_share):
+            return call.is_lost
         working = {each.group_id for each in led if not each.is_stalled}
-        if call.is_lost or not any(group_of(each.partition) in working for each, _ in call.parts):
-            return
+        if not any(group_of(each.partition) in working for each, _ in call.parts):
+            return True
         now_s = self._loop.time()
         for section in _writes_in(call):
             section.first_report_s = section.first_report_s or now_s
             if now_s - section.first_report_s < LARGE_WRITE_S_MAX:
                 self._record_progress(call)
+        return True
 
     # --- asking again
+
+    def _on_slow_connection(self) -> None:
+        queues = list(self._queues.values())
+        self.connection.is_silent = True
+        self._ask_for_leaders(queues)
+        if self.kind.allows_any_replica:
+            self._routing.mark_unresponsive(self.node.replica)
+            for queue in queues:
+                self._dispatcher.resubmit(queue)
 
     def _on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
         if call.first is not None:
             return  # the first attempt decides for its hedges
         now_s = self._loop.time()
         quiet_s = call.quiet_s(now_s)
-        if quiet_s >= SLOW_S or self.kind.is_write:
-            self._request_map_refresh()
+        if quiet_s >= SLOW_S or self.kind.is_write or self.connection.is_silent:
+            self._ask_for_leaders([queue for queue, each in call.parts if each not in call.resent])
             if not self.kind.allows_any_replica:
                 self._follow_new_leaders(call)
         is_large_write = self.kind.is_write and call.cost_bytes > SMALL_BYTES
         if is_large_write and quiet_s >= SLOW_S and (self._report is None or self._report.done()):
             self._report = self._loop.create_task(self._ask_about_writes())
-        if waited_s < max(self._hedge_after_s, 2 * call.hedged_after_s, call.review_after_s):
+        if waited_s < max(self._patience_s(call), 2 * call.hedged_after_s, call.review_after_s):
             return
         call.review_after_s = waited_s + len(call.parts) * _REVIEW_S_PER_PART
         moving = [each for each in call.hedges if now_s - each.moved_s < HEDGE_S_MIN]
@@ -154,6 +193,7 @@ class HedgingLane(Lane):
             has_moved = leader is not None and leader != self.node.replica
             if has_moved and section not in call.resent and not section.is_abandoned:
                 call.resent += (section,)
+                self.connection.is_silent = True
                 queue.requeue_in_flight(
                     section, f"{self.name} had the write and does not lead any more"
                 )
@@ -164,7 +204,7 @@ class HedgingLane(Lane):
     ) -> dict[Lane, CallSections]:
         """Groups `parts` of `call` by the lane that should hedge them, and omits the others."""
         routing, replica = self._routing, self.node.replica
-        is_silent = quiet_s >= self._hedge_after_s
+        is_silent = quiet_s >= self._patience_s(call)
         # A response may be queued behind another one that arrives slowly.
         is_queued = not self.kind.is_write and routing.is_slow(replica, self._hedge_after_s)
         asked = [replica, *[hedge.replica for hedge in call.hedges]]

@@ -58,6 +58,8 @@ CALL_TIMEOUT_MARGIN_S: Final = 0.1
 """A call times out this much later than its callers, so that their errors can name the node."""
 SLOW_S: Final = 0.5
 """A call is slow once it has been in flight this long, and so is a response in transit."""
+_SILENT_SLOW_S: Final = 0.02
+"""Replaces SLOW_S at a node that has let an earlier call wait in vain."""
 LARGE_WRITE_S_MAX: Final = 300.0
 """How long a large write of a bulk job may take, while its leader reports progress."""
 
@@ -99,6 +101,8 @@ class BatchRpc:
     """For a hedge, the first attempt, while that is in flight."""
     is_lost: bool = False
     """Whether the node has reported that it holds no write."""
+    backlog: dict[int, int] | None = None
+    """From the node's last report: the last index of each group with unapplied entries."""
     is_dropped: bool = False
     is_loser: bool = False
     """Whether the call was cancelled; and whether that was in favor of another attempt."""
@@ -213,7 +217,11 @@ class Lane(ABC):
 
     @abstractmethod
     def _on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
-        """Called repeatedly while `call` is in flight for SLOW_S or more."""
+        """Called repeatedly once `call` is in flight for SLOW_S, or sooner at a silent node."""
+
+    @abstractmethod
+    def _on_slow_connection(self) -> None:
+        """Called if connecting to the node takes SLOW_S, or at once if the node is silent."""
 
     @abstractmethod
     def _on_bytes_moved(self, call: BatchRpc) -> None:
@@ -388,7 +396,7 @@ class Lane(ABC):
             )
             if error is None:
                 response, took_s = pending.result(), self._loop.time() - call.started_s
-                self.was_slow = took_s >= SLOW_S
+                self.was_slow, self.connection.is_silent = took_s >= SLOW_S, False
                 is_fastest = not 0 < self._fastest_s <= took_s
                 if is_fastest and kv_pb2.SECTION_STATUS_OK in response.statuses:
                     self._fastest_s = took_s
@@ -433,9 +441,12 @@ class Lane(ABC):
     # --- connecting
 
     async def _connect(self) -> None:
+        slow_s = 0.0 if self.connection.is_silent else SLOW_S
+        timer = self._loop.call_later(slow_s, self._on_slow_connection)
         try:
             connected = await self.connection.connected(CONNECT_TIMEOUT_S)
         finally:
+            timer.cancel()
             self._connecting = None
         if connected:
             self._flush()
@@ -459,11 +470,10 @@ class Lane(ABC):
         does not wake the program before a call is slow.
         """
         now_s, overdue_s = self._loop.time(), self._overdue_s
-        # At exactly SLOW_S, a transaction renews its lease. A leader that is asked about a large
-        # write at that moment reports the renewal as a backlog, which counts as progress.
-        due_s = next(iter(self._calls)).started_s + SLOW_S + overdue_s / 2
+        is_silent = self.connection.is_silent
+        due_s = next(iter(self._calls)).started_s + (_SILENT_SLOW_S if is_silent else SLOW_S)
         if due_s <= now_s:
-            due_s = now_s + overdue_s
+            due_s = now_s + (_SILENT_SLOW_S if is_silent else overdue_s)
         if self._queues and self._main is not None:
             due_s = min(due_s, self._main.started_s + overdue_s)
         if due_s < self._check_s:
@@ -489,7 +499,8 @@ class Lane(ABC):
             for queue, _ in main.parts:
                 self._suspects.setdefault(queue.partition, None)
             self._schedule_flush()
-        for call in [each for each in self._calls if now - each.started_s >= SLOW_S]:
+        slow_s = _SILENT_SLOW_S if self.connection.is_silent else SLOW_S
+        for call in [each for each in self._calls if now - each.started_s >= slow_s]:
             if call.response is not None and call.is_abandoned():
                 call.is_dropped = True
                 call.response.cancel()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Final
 
@@ -212,6 +212,10 @@ class Routing:
         return self.nodes[
             next((each for each in candidates if not self._is_down(each)), candidates[0])
         ]
+
+    def addresses_of(self, partitions: Iterable[PartitionId]) -> set[str]:
+        """Returns the addresses of the replicas of `partitions`. Only they know the leaders."""
+        return {self.nodes[each].address for at in partitions for each in self.routes[at].replicas}
 
     def avoid_replica(self, partition: PartitionId, replica: ReplicaId) -> None:
         """Records that `replica` did not serve the partition, so that others are tried first."""

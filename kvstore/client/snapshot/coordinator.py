@@ -11,11 +11,12 @@ from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.lane import SLOW_S
 from kvstore.client.dispatch.levels import require_versioned_rules
-from kvstore.client.snapshot.steps import AttemptFailed, check_leaders, pause_and_open
+from kvstore.client.snapshot.steps import AttemptFailed, check_leaders, is_replaced, pause_and_open
 from kvstore.client.snapshot.views import SNAPSHOT, SnapshotViews
 from kvstore.client.transport.channel import GET_MAP
-from kvstore.client.transport.map_refresh import GET_MAP_TIMEOUT_S
+from kvstore.client.transport.map_refresh import GET_MAP_TIMEOUT_S, STAGGER_S
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
@@ -130,6 +131,11 @@ class _Attempts:
         connection = dispatcher.connections.to(node.address)
         taking = asyncio.ensure_future(connection.call(SNAPSHOT, request, left_s))
         try:
+            slow_s = dispatcher.loop.time() + SLOW_S
+            if await is_replaced(presumed, node, taking, SLOW_S):
+                # A node that has only lost a leadership responds about as fast as the others have.
+                timeout_s = STAGGER_S + 2 * (dispatcher.loop.time() - slow_s)
+                await connection.call(GET_MAP, admin_pb2.GetMapRequest(), timeout_s)
             while not (await asyncio.wait([taking], timeout=_CHECK_NODE_EVERY_S))[0]:
                 left_s = max(0.001, self.deadline_s - dispatcher.loop.time())
                 await connection.call(

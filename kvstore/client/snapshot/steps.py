@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from typing import Final
+from typing import Any, Final
 
 from kvstore.client.outcomes import gather_all
 from kvstore.client.scan.range_ops import all_or_first_error
@@ -22,6 +22,8 @@ from kvstore.net.status import CallFailed
 
 STEP_S_MAX: Final = 2.0
 """The timeout of one step. Nodes limit their pause of writes, whatever the caller does."""
+_SLOW_CHECK_S: Final = 0.1
+"""A check has no effect, so it is given up early for another leader."""
 
 
 class AttemptFailed(Exception):
@@ -44,13 +46,19 @@ async def check_leaders(views: SnapshotViews, deadline_s: float) -> float:
 
 async def _check_node(views: SnapshotViews, node: NodeInfo, deadline_s: float) -> float:
     dispatcher, partitions = views.dispatcher, views.partitions[node]
+    check = asyncio.ensure_future(_send(views, node, pb.SNAPSHOT_STEP_CHECK, deadline_s))
     try:
-        response = await _send(views, node, pb.SNAPSHOT_STEP_CHECK, deadline_s)
+        if await is_replaced(views, node, check, _SLOW_CHECK_S):
+            detail = f"{node.node_id} ({node.address}) does not respond, and another node leads"
+            raise AttemptFailed(AttemptFailure(detail))
+        response = await check
     except AttemptFailed as problem:
         if problem.failure.verdict in (RetryVerdict.AGAIN, RetryVerdict.UNKNOWN):
             for partition in partitions:
                 dispatcher.routing.avoid_replica(partition, node.replica)
         raise
+    finally:
+        check.cancel()
     leaders = dict(zip(partitions, map(ReplicaId, response.leaders), strict=True))
     for partition, leader in leaders.items():
         if leader != node.replica:
@@ -59,6 +67,22 @@ async def _check_node(views: SnapshotViews, node: NodeInfo, deadline_s: float) -
     if response.problem:
         raise AttemptFailed(AttemptFailure(f"{node.node_id} ({node.address}): {response.problem}"))
     return response.wait_ms / 1000
+
+
+async def is_replaced(
+    views: SnapshotViews, node: NodeInfo, call: asyncio.Future[Any], after_s: float
+) -> bool:
+    """Waits `after_s` for `call` to `node`, and then asks the other replicas of its partitions.
+
+    Returns whether one of them names another leader before `call` ends.
+    """
+    if (await asyncio.wait([call], timeout=after_s))[0]:
+        return False
+    routing, partitions = views.dispatcher.routing, views.partitions.get(node, ())
+    refresh = views.dispatcher.refresher.request(node.address, routing.addresses_of(partitions))
+    await asyncio.wait([call, refresh], return_when=asyncio.FIRST_COMPLETED)
+    leaders = {routing.routes[each].leader for each in partitions}
+    return not call.done() and bool(leaders - {None, node.replica})
 
 
 async def pause_and_open(views: SnapshotViews, deadline_s: float) -> None:

@@ -160,7 +160,7 @@ class DirectSockets:
         except _FAILURES as problem:
             if is_interrupt(problem):
                 raise
-            self._cool_down()
+            self._on_failure(dispatcher, node, problem)
             raise InDoubt(f"{node.node_id} ({node.address}): {problem}") from None
         status = response.statuses[0]
         if status in _REFUSED:
@@ -223,7 +223,7 @@ class DirectSockets:
         except OSError as problem:
             if is_interrupt(problem):
                 raise
-            self._cool_down()
+            self._on_failure(dispatcher, node, problem)
             raise NotExecuted from None
         self._connections[key] = connection
         return connection
@@ -239,6 +239,12 @@ class DirectSockets:
             secure = partial(wrap_node_socket, self._read_files(tls.client_context))
         host = endpoint.rpartition(":")[0].strip("[]")
         return BlockingConnection((host, peer_address[1]), _CONNECT_S, secure, peer_address[0])
+
+    def _on_failure(self, dispatcher: Dispatcher, node: NodeInfo, problem: Exception) -> None:
+        """Leaves the next calls to the event loop, which must not wait for a silent node again."""
+        self._cool_down()
+        if isinstance(problem, TimeoutError):
+            dispatcher.connections.to(node.address).is_silent = True
 
     def _cool_down(self) -> None:
         self.usable_from_s = max(self.usable_from_s, time.monotonic() + COOLDOWN_S)

@@ -97,6 +97,9 @@ class NodeConnection:
         relays: Relays,
     ) -> None:
         self.address = address
+        self.is_silent = False
+        """Whether a call has waited for this node in vain, and no batch was answered since. Further
+        calls then look for another node sooner. Blocking calls set this from their threads."""
         self._suspects = suspects
         self._open_channel = open_channel
         self._fallback_routes = fallback_routes

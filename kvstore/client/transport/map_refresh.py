@@ -53,6 +53,7 @@ class MapRefresher:
         self._on_idle_timer: Callable[[], None] | None = None
         self._is_closed = False
         self._avoid: set[str] = set()
+        self._prefer: set[str] = set()
         self._has_map = False
         self._failures = 0
         self._interval_s = INTERVAL_S_MIN
@@ -62,11 +63,12 @@ class MapRefresher:
         self.refusal: KVStoreError | None = None
         """The error of the last refresh, if access was denied or the cluster has split."""
 
-    def request(self, avoid: str | None = None) -> asyncio.Future[bool]:
+    def request(self, avoid: str | None = None, prefer: Iterable[str] = ()) -> asyncio.Future[bool]:
         """Starts a refresh of the cluster map unless one is running, and returns its task.
 
         The task's result says whether a map was accepted. `avoid` is an address to ask last,
-        because its node probably knows the least. After `close`, nothing is started.
+        because its node probably knows the least, and `prefer` are addresses to ask first. After
+        `close`, nothing is started.
         """
         loop = asyncio.get_running_loop()
         if self._is_closed:  # a call that ends while the client closes still asks for a refresh
@@ -75,6 +77,7 @@ class MapRefresher:
             return self._task
         if avoid is not None:
             self._avoid.add(avoid)
+        self._prefer.update(prefer)
         if self._task is None or self._task.done():
             self._task = loop.create_task(self._run())
         return self._task
@@ -144,6 +147,7 @@ class MapRefresher:
         fetches = [partial(self._fetch_from, address) for address in self._candidates()]
         is_adopted = await any_succeeds(fetches, STAGGER_S)
         self._avoid.clear()
+        self._prefer.clear()
         self._failures = 0 if is_adopted else self._failures + 1
         pause_s = self._interval_s
         if self._failures:
@@ -161,6 +165,7 @@ class MapRefresher:
                 address in self._avoid,
                 self._connections.is_down(address),
                 self._connections.may_need_fallback(address),
+                address not in self._prefer,
             ),
         )
 

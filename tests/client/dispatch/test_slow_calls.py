@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from itertools import count
 from typing import Any
 from unittest.mock import Mock
 
@@ -19,9 +20,9 @@ from kvstore import (
     Unavailable,
 )
 from kvstore.client.dispatch import call_size, hedging, lane
-from kvstore.generated.kvstore.v1 import kv_pb2
+from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
 from tests.client import memory_world
-from tests.client.fake_cluster import FakeCluster
+from tests.client.fake_cluster import FakeCluster, FakeNode
 from tests.client.thin_world import MIB, ThinWorld, values
 
 # --- slow is not dead
@@ -113,7 +114,7 @@ def test_a_read_leaves_a_paused_leader_as_soon_as_another_node_leads() -> None:
     world.check(test)
 
 
-def test_session_reads_leave_a_paused_replica_after_a_second() -> None:
+def test_session_reads_leave_a_paused_replica_after_half_a_second() -> None:
     world = ThinWorld()
 
     async def test(kv: AsyncClient) -> None:
@@ -122,7 +123,7 @@ def test_session_reads_leave_a_paused_replica_after_a_second() -> None:
         began_s = world.loop.time()
         for _ in range(10):
             assert await kv.get("key", consistency="session", timeout_s=60) == b"value"
-        assert 1 <= world.loop.time() - began_s < 1.2
+        assert 0.5 <= world.loop.time() - began_s < 0.6
 
     world.check(test)
 
@@ -237,6 +238,27 @@ def test_a_bulk_job_waits_while_the_leader_reports_that_it_replicates() -> None:
         assert await kv.put("key", bytes(MIB)) == 1
         assert len(world.call_bytes) == 1
 
+    world.check(test, bulk=True)
+
+
+def test_small_writes_in_a_leader_s_backlog_are_no_progress_of_a_large_one() -> None:
+    world, indexes = ThinWorld(1000 * MIB), count()
+    world.delay_s = lambda _request: 1e6
+    idle_status = world.status
+
+    def status_with_a_new_entry(node: FakeNode) -> admin_pb2.StatusResponse:
+        status, applied = idle_status(node), next(indexes)
+        for replica in status.replicas:
+            replica.applied_index, replica.last_index = applied, applied + 1
+        return status
+
+    async def test(kv: AsyncClient) -> None:
+        began_s = world.loop.time()
+        with pytest.raises(OutcomeUnknown):
+            await kv.put("key", bytes(MIB))
+        assert world.loop.time() - began_s < 5.1
+
+    world.status = status_with_a_new_entry
     world.check(test, bulk=True)
 
 

@@ -12,12 +12,14 @@ from typing import Any
 import pytest
 
 from kvstore import Client, Put
+from kvstore.client.dispatch import lane
 from kvstore.client.sync import blocking_calls, direct
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from kvstore.errors import ClientClosed, KVStoreError, OutcomeUnknown
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.blocking import BlockingConnection
 from tests.client.background import BackgroundCluster
+from tests.client.fake_cluster import hang
 
 SendCall = Callable[[], bytes]
 Fault = Callable[[SendCall], bytes]
@@ -132,6 +134,20 @@ def test_a_read_whose_request_or_response_is_lost_is_retried(kv: Client, wire: W
     kv.put("key", "value")
     wire.faults = iter([lost, unanswered])
     assert [kv.get("key") for _ in range(3)] == [b"value"] * 3
+
+
+@pytest.mark.parametrize("call", [Client.get, Client.increment])
+def test_the_event_loop_does_not_wait_again_for_a_leader_that_left_a_thread_waiting(
+    kv: Client, wire: Wire, background: BackgroundCluster, monkeypatch: pytest.MonkeyPatch, call
+) -> None:
+    def silent(_ask: SendCall) -> bytes:
+        raise TimeoutError("no answer")
+
+    monkeypatch.setattr(lane, "SLOW_S", 3600.0)
+    hung = background.cluster.leader_of(b"key")
+    hung.always, wire.faults = hang, iter([silent])
+    background.cluster.lead_all(hung.replica % 3 + 1)
+    assert call(kv, "key", timeout_s=50) in (None, 1)
 
 
 def test_the_next_call_does_not_get_the_response_of_a_call_interrupted_by_ctrl_c(
