@@ -46,10 +46,15 @@ def add_undo(parser: Parser) -> None:
     --until, ALL changes of the keys since then are taken back.
 
     The command shows its plan, asks, and commits one transaction. If it is interrupted, run it
-    again. If a key was written again after --until, nothing is changed, and the exit code is 6.
+    again. Each key gets its old value, with the TTL that it would have left. A key that was new, or
+    would have expired by now, is deleted. Locks and pub/sub messages are skipped.
 
-    The last line says "partly undone" if keys are left. New keys with a TTL may be the leases of
-    live processes, so they are left unless you give --delete-expiring. Locks are skipped.
+    In doubt, undo leaves a key as it is, and the last line says "partly undone". A key with a TTL
+    is deleted only with --delete-expiring. A TTL that may have been renewed stays. If any other key
+    to undo was written again later, nothing is changed, and the exit code is 6.
+
+    The plan warns if it may undo writes from outside the given times, and if changes come just
+    before or after them.
 
     If the backup was stopped during the mistake, start it first. The keys of Redis database 0 are
     under redis/0/. For large Redis collections, and for more than one transaction can hold, use
@@ -68,7 +73,7 @@ def add_undo(parser: Parser) -> None:
     parser.option("--until TIME", "When the mistake ended. [default: now]", _end_time)
     text = "Leave keys that were written again later. This can undo a part of a transaction."
     parser.switch("--skip-changed", text)
-    parser.switch("--delete-expiring", "Also delete new keys that have a TTL, even Redis locks.")
+    parser.switch("--delete-expiring", "Also delete keys that have a TTL, even sessions in use.")
     parser.switch("--dry-run", "Only show the plan.")
     parser.switch("--yes", "Do not ask.")
     parser.set_defaults(run=_undo)

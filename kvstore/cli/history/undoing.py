@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -17,11 +17,10 @@ from kvstore.cli.progress import progress, status_line
 from kvstore.codec.text import to_json
 from kvstore.console.printing import print_message, reporting_applied_write, shortened
 from kvstore.datatools.archive.names import format_time
-from kvstore.datatools.history.later_writes import end_of_changes
 from kvstore.datatools.history.past import BrokenChain, Past
 from kvstore.datatools.history.selection import Selection
 from kvstore.datatools.history.undo import CannotUndo, Effect, Plan, Undo
-from kvstore.datatools.history.window import BeforeBackup, Window, doubtful_mark, find_window
+from kvstore.datatools.history.window import BeforeBackup, Edges, Window, find_edges, find_window
 from kvstore.errors import ConditionFailed, ConfigurationError, OutcomeUnknown
 
 _EXAMPLES_MAX: Final = 10
@@ -29,7 +28,11 @@ _PLAN_LINES: Final = {
     Effect.RESTORE: "will restore {}",
     Effect.DELETE: "will delete {}",
     Effect.DONE: "already as before, or expired: {}",
-    Effect.EXPIRING: "new with a TTL, and left to expire: {}; to delete such keys, {how}",
+    Effect.EXPIRING: (
+        "left to expire: {}. Keys with a TTL may be sessions or leases; if none of them is in use,"
+        " {how}"
+    ),
+    Effect.RENEWED: "left with the longer TTL, which may be a renewal: {}",
     Effect.CONFLICT: "written again later: {}",
 }
 
@@ -76,7 +79,7 @@ def _stopped_error(args: Namespace, past: Past) -> ConfigurationError:
 
 def _window(args: Namespace, past: Past, keys: Selection) -> Window:
     try:
-        return find_window(past, args.since, args.until)
+        return find_window(past, keys, args.since, args.until)
     except BeforeBackup:
         _print_latest_changes(args, past, keys)
         raise
@@ -91,26 +94,44 @@ def _plan(
     """
     with reading(past):
         job.load()
-        doubtful = doubtful_mark(past, job.window, args.until)
-        doubt_ms = doubtful.time_ms if doubtful and job.leaves_changes_of(doubtful) else None
-        end_ms = args.until and end_of_changes(
-            past, keys, job.window.after, doubtful, job.old_records
-        )
+        edges = find_edges(past, keys, job.window, args.since, args.until, job.old_records)
     with progress(None, label="comparing", unit="keys") as advance:
         plan = options.run_transfer(lambda client: job.plan(client, partial(advance, 0)))
     _print_plan(args, job, plan)
-    if not any(plan.values()):
+    if not any(plan[each] for each in plan if each is not Effect.RENEWED):
         print_message(f"no key differs between these times{advice.selection_hint(args)}")
         _print_latest_changes(args, past, keys)
-    if end_ms and _continues_an_undo(args, job.window):
-        print_message(
-            "more changes follow, perhaps only those of the previous undo: check them with kvstore"
-            " history"
+    for line in _warnings(args, job, plan, edges):
+        print_message(line)
+    return plan, edges.doubtful_ms
+
+
+def _warnings(args: Namespace, job: Undo, plan: Plan, edges: Edges) -> Iterator[str]:
+    """Yields where the window may include good writes, or cut the mistake in two."""
+    written = [step.key for step in plan[Effect.RESTORE] + plan[Effect.DELETE]]
+    for when, doubtful in ("before --since", edges.early_keys), ("after --until", edges.late_keys):
+        if found := [key for key in written if key in doubtful]:
+            yield (
+                f"warning: the plan undoes writes to {_listed(found)} that may be from {when}."
+                " The times of kvstore history are exact"
+            )
+    if _continues_an_undo(args, job.window):
+        if edges.following_ms:
+            yield (
+                "more changes follow, perhaps only those of the previous undo: check them with"
+                " kvstore history"
+            )
+        return
+    if edges.preceding_ms:
+        yield (
+            f"warning: keys also changed just before, at {format_time(edges.preceding_ms)}. If"
+            " kvstore history shows that the mistake had begun by then, give an earlier --since"
         )
-    elif end_ms:
-        rest = _advice_for_rest(args, job, plan, end_ms)
-        print_message(f"warning: more changes follow. If they belong to the mistake, {rest}")
-    return plan, doubt_ms
+    if edges.following_ms:
+        yield (
+            "warning: more changes follow. If kvstore history shows that they all belong to the"
+            f" mistake, {_advice_for_rest(args, job, plan, edges.following_ms)}"
+        )
 
 
 def _continues_an_undo(args: Namespace, window: Window) -> bool:
@@ -125,18 +146,25 @@ def _advice_for_rest(args: Namespace, job: Undo, plan: Plan, end_ms: int) -> str
         return f"give {until}"
     if not args.yes:
         return f"answer no, and give {until}"
-    # A longer window would conflict with the writes of this undo.
+    if job.has_later_writes:
+        # A later --since would put such keys back to the middle of the mistake.
+        return f"undo them next with --since '{format_time(args.since)}' {until} --skip-changed"
+    # The rest has changed only other keys, so their mistake begins after this window. The same
+    # --since would conflict with the writes of this undo.
     return f"undo them next with --since '{format_time(job.window.after.time_ms + 1)}' {until}"
 
 
-def _advice_for_expiring(args: Namespace, plan: Plan) -> str:
-    """Says how to delete the new keys that have a TTL."""
-    writes = _will_write(args, plan) and not _is_refused(args, plan)
+def _advice_for_expiring(args: Namespace, job: Undo, plan: Plan) -> str:
+    """Says how to delete the keys that have a TTL."""
+    is_final = not (_is_refused(args, plan) or args.dry_run)
+    writes = is_final and _will_write(args, plan)
+    # Keys that were written after the window, by this undo too, conflict with the next run.
+    skip = " --skip-changed" * (job.has_later_writes or (writes and args.yes))
     if writes and not args.yes:
-        return "answer no, and add --delete-expiring"
-    # Keys that are back were written after --until, so they conflict with a second run.
-    will_conflict = bool(args.until and (writes or plan[Effect.DONE]))
-    return "add --delete-expiring" + " --skip-changed" * will_conflict
+        return f"answer no, and add --delete-expiring{skip}"
+    # Without --until, the next run would also undo the good writes that come before it.
+    until = f" --until '{format_time(job.window.after.time_ms)}'" * (is_final and not args.until)
+    return f"add --delete-expiring{until}{skip}"
 
 
 def _is_refused(args: Namespace, plan: Plan) -> bool:
@@ -151,9 +179,10 @@ def _carry_out(
     options: Options, args: Namespace, job: Undo, plan: Plan, doubt_ms: int | None
 ) -> int:
     if _is_refused(args, plan):
+        later = ". If the later writes are wrong too, give a later --until" * bool(args.until)
         raise ConditionFailed(
             "keys were written again later, so nothing was changed. To leave those keys as they"
-            " are, add --skip-changed. To undo the later writes too, run the undo without --until"
+            f" are, add --skip-changed{later}"
         )
     done = plan
     if _will_write(args, plan):
@@ -178,9 +207,10 @@ def _carry_out(
 
 def _last_line(plan: Plan, doubt_ms: int | None, *, is_dry_run: bool) -> str:
     counts = ", ".join(f"{len(plan[each])} {each.replace('_', ' ')}" for each in plan if plan[each])
+    counts = counts.replace("ttl", "TTL")
     if is_dry_run:
         return f"dry run: {counts or 'no changes'}"
-    if plan[Effect.CONFLICT] or plan[Effect.EXPIRING]:
+    if plan[Effect.CONFLICT] or plan[Effect.EXPIRING] or plan[Effect.RENEWED]:
         return f"partly undone: {counts}"
     if doubt_ms:
         result = f"perhaps partly undone: {counts}" if counts else "nothing was changed"
@@ -210,9 +240,7 @@ def _print_plan(args: Namespace, job: Undo, plan: Plan) -> None:
     for effect, line in _PLAN_LINES.items():
         if plan[effect]:
             keys = _listed([step.key for step in plan[effect]])
-            print_message(line.format(keys, how=_advice_for_expiring(args, plan)))
-    if job.renewed:
-        print_message(f"only renewed, and left with the longer TTL: {_listed(job.renewed)}")
+            print_message(line.format(keys, how=_advice_for_expiring(args, job, plan)))
     if not job.knows_later_writes and any(not step.revision for step in plan[Effect.RESTORE]):
         print_message(
             "warning: the backup has missed some later writes, so a key that was put and deleted"

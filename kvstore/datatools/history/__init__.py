@@ -5,6 +5,6 @@ of its files. `present` waits until a running backup has the latest writes. `dif
 two marks, and defines what counts as a change.
 
 On these, `changes` builds `kvstore history`, and `undo` builds `kvstore undo`. For an undo,
-`window` turns times into marks, `later_writes` finds what was written after them, and
-`special_keys` recognizes the keys that cannot simply be put back.
+`window` turns times into marks, `nearby` finds the changes around them, `later_writes` finds the
+conflicts, and `special_keys` recognizes the keys that cannot simply be put back.
 """

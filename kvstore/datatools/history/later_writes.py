@@ -9,21 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import closing
-from typing import Final
 
 from kvstore import AsyncClient, Change, ChangeKind, HistoryGone, PermissionDenied, Record
 from kvstore.backup.increment_file import StoredMark
 from kvstore.client.admin.changed_keys import ChangedKeys
 from kvstore.codec.record import decode_record
 from kvstore.datatools.archive.names import Increment
-from kvstore.datatools.history.differences import has_expired, is_change
+from kvstore.datatools.history.differences import has_expired
 from kvstore.datatools.history.past import Past, clock_of
 from kvstore.datatools.history.selection import Selection
-from kvstore.datatools.history.special_keys import is_internal
-
-_PAUSE_MS_MIN: Final = 10_000
-"""Changes that follow each other more closely may come from one job."""
-_FOLLOWED_MARKS_MAX: Final = 3600
 
 
 class LaterWrites:
@@ -82,31 +76,3 @@ class LaterWrites:
             self._tracked[key] = None
         elif not (data and last and decode_record(data).mod_revision == last.mod_revision):
             self.keys.add(key)
-
-
-def end_of_changes(
-    past: Past,
-    selection: Selection,
-    after: Increment,
-    doubtful: Increment | None,
-    old_records: Mapping[bytes, Record | None],
-) -> int | None:
-    """Returns the time until which the keys went on changing right after the mark `after`, or None.
-
-    The mark `doubtful` counts however late it is. A return to `old_records` does not count: it may
-    be an earlier run of the undo, and undoing that would repeat the mistake.
-    """
-
-    def counts(key: bytes, record: Record | None) -> bool:
-        is_back = key in old_records and not is_change(old_records[key], record)
-        return not (is_back or is_internal(key, record))
-
-    end_ms = None
-    for increment, rows, _mark in filter(None, past.layers_after(selection, after.number)):
-        if increment is None or increment.number > after.number + _FOLLOWED_MARKS_MAX:
-            break
-        if increment.time_ms > (end_ms or after.time_ms) + _PAUSE_MS_MIN and increment != doubtful:
-            break
-        if any(counts(key, decode_record(data) if data else None) for key, data in rows):
-            end_ms = increment.time_ms
-    return end_ms

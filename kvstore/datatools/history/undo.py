@@ -3,6 +3,9 @@
 An undo compares three states of each key: before the mistake, after it, and now. It then commits
 one ordinary transaction, on the condition that the keys are still as it saw them.
 
+In doubt, an undo leaves a key as it is, and says so. A key with a TTL may be a session that is in
+use, so the undo neither deletes it unasked nor takes its renewal back.
+
 A key that was written after the window is a conflict, whatever it holds now. Even a write of the
 old value may be half of a transfer, whose other half would stay.
 """
@@ -21,8 +24,7 @@ from kvstore import AsyncClient, AsyncTransaction, ConditionFailed, InvalidArgum
 from kvstore.backup.increment_file import StoredMark
 from kvstore.codec.steps import LARGE_BYTES_MAX, LARGE_KEYS_MAX
 from kvstore.codec.text import to_cell
-from kvstore.datatools.archive.names import Increment
-from kvstore.datatools.archive.reading import DamagedFile, read_mark
+from kvstore.datatools.archive.reading import read_mark
 from kvstore.datatools.history.differences import (
     TTL_PRECISION_MS,
     Difference,
@@ -31,7 +33,7 @@ from kvstore.datatools.history.differences import (
     is_change,
 )
 from kvstore.datatools.history.later_writes import LaterWrites
-from kvstore.datatools.history.past import BrokenChain, Past, clock_of
+from kvstore.datatools.history.past import Past, clock_of
 from kvstore.datatools.history.selection import Selection
 from kvstore.datatools.history.special_keys import database_of, has_pages, is_internal
 from kvstore.datatools.history.window import Window
@@ -60,14 +62,16 @@ class Effect(StrEnum):
     CONFLICT = "changed_later"
     """Nothing: the key was written again after the mistake."""
     EXPIRING = "left_to_expire"
-    """Nothing: the key is new and has a TTL, so it may be the lease of a live process."""
+    """Nothing: the key would be deleted, but has a TTL, so it may be in use."""
+    RENEWED = "left_with_longer_ttl"
+    """The key keeps a TTL that may be a renewal. If its value has changed, it is also restored."""
 
 
 class Step(NamedTuple):
-    """A key, its record before the mistake, and its revision now: 0 if the key is absent."""
+    """A key, any record to restore, and the key's revision now: 0 if it is absent."""
 
     key: bytes
-    before: Record | None
+    old: Record | None
     revision: int
 
 
@@ -80,10 +84,10 @@ class Undo:
     def __init__(
         self, past: Past, selection: Selection, window: Window, *, delete_expiring: bool = False
     ) -> None:
-        """With `delete_expiring`, new keys are deleted even if they have a TTL."""
+        """With `delete_expiring`, keys are deleted even if they have a TTL."""
         self.window = window
-        self.renewed: list[bytes] = []
-        """Keys that keep the longer TTL that they got in the window; at most LARGE_KEYS_MAX."""
+        self.has_later_writes = False
+        """Whether any key was written after the window, even one that is no conflict."""
         self._past = past
         self._selection = selection
         self._delete_expiring = delete_expiring
@@ -94,6 +98,8 @@ class Undo:
         self._later = LaterWrites(selection, past.revisions or dict(enumerate(newest.revisions)))
         self._mistakes: list[Difference] = []
         """The keys to take back. To save memory, `after` has no value."""
+        self._renewed: list[Step] = []
+        """Keys that only got a longer TTL in the window; at most LARGE_KEYS_MAX."""
 
     @property
     def knows_later_writes(self) -> bool:
@@ -115,22 +121,9 @@ class Undo:
                 if is_change(before, after):
                     size += len(key) + (len(before.value) if before else 0)
                     self._add_mistake(key, before, after, size)
-                elif _is_renewal(before, after) and len(self.renewed) < LARGE_KEYS_MAX:
-                    self.renewed.append(key)
+                elif _is_renewal(before, after) and len(self._renewed) < LARGE_KEYS_MAX:
+                    self._renewed.append(Step(key, None, 0))
         self._later.read_backup(self._past, self.window.after)
-
-    def leaves_changes_of(self, following: Increment) -> bool:
-        """Returns whether the mark after the window may have changed keys that the plan lacks."""
-        past, planned = self._past, self.old_records
-        try:
-            mark = past.mark_of(following)
-            with closing(differences(past, self._selection, self.window.after, following)) as found:
-                return any(
-                    is_change(old, new) and not (key in planned or _is_ignored(key, old, new, mark))
-                    for key, old, new in found
-                )
-        except (BrokenChain, DamagedFile):
-            return True
 
     async def plan(self, client: AsyncClient, advance: Callable[[int], None]) -> Plan:
         """Compares the changes with the cluster. Raises CannotUndo if it has another history."""
@@ -149,7 +142,9 @@ class Undo:
         and `skip_changed` is not set.
         """
         for attempt in range(_ATTEMPTS_MAX):
-            if await self._later.read_cluster(client) or attempt:
+            has_new_writes = await self._later.read_cluster(client)
+            has_lapsed = not all(self._alive(key, old) for key, old, _ in plan[Effect.RESTORE])
+            if has_new_writes or has_lapsed or attempt:
                 plan = await self._compare(client)
             if plan[Effect.CONFLICT] and not skip_changed:
                 break
@@ -188,6 +183,7 @@ class Undo:
         self, client: AsyncClient, advance: Callable[[int], None] = lambda _keys: None
     ) -> Plan:
         plan: Plan = {effect: [] for effect in Effect}
+        plan[Effect.RENEWED] += self._renewed
         is_all_back = True
         for start in range(0, len(self._mistakes), _KEYS_AT_ONCE):
             batch = self._mistakes[start : start + _KEYS_AT_ONCE]
@@ -197,26 +193,29 @@ class Undo:
                 effect = self._effect(key, before, after, now)
                 is_back = not (is_change(before, now) and is_change(self._alive(key, before), now))
                 is_all_back &= is_back or effect is Effect.EXPIRING
-                plan[effect].append(Step(key, before, now.mod_revision if now else 0))
+                self.has_later_writes |= self._was_written_again(key, after, now)
+                old = before if effect is Effect.RESTORE else None
+                step = Step(key, old, now.mod_revision if now else 0)
+                if renewed := _with_renewal(old, now):
+                    step = step._replace(old=renewed)
+                    plan[Effect.RENEWED].append(step)
+                plan[effect].append(step)
             advance(start + len(batch))
-        if self._delete_expiring:
-            _move(plan, Effect.EXPIRING, Effect.DELETE)
         # Old values suggest an earlier run of this undo. They are no proof, so they allow no write.
-        if is_all_back and not plan[Effect.DELETE]:
-            _move(plan, Effect.CONFLICT, Effect.DONE)
+        if is_all_back:
+            plan[Effect.DONE] += plan[Effect.CONFLICT]
+            plan[Effect.CONFLICT] = []
         return plan
 
     def _effect(
         self, key: bytes, before: Record | None, after: Record | None, now: Record | None
     ) -> Effect:
+        old, last = self._alive(key, before), now or after or before
+        if not old and last and last.expiry_ms and not self._delete_expiring:
+            return Effect.EXPIRING if now and is_change(before, now) else Effect.DONE
         if self._was_written_again(key, after, now):
             return Effect.CONFLICT
-        if self._alive(key, before):
-            return Effect.RESTORE
-        if now is None:
-            return Effect.DONE
-        is_new = before is None or before.create_revision != now.create_revision
-        return Effect.EXPIRING if is_new and now.expiry_ms else Effect.DELETE
+        return Effect.RESTORE if old else Effect.DELETE if now else Effect.DONE
 
     def _was_written_again(self, key: bytes, after: Record | None, now: Record | None) -> bool:
         if now is None:
@@ -224,15 +223,15 @@ class Undo:
         return after is None or now.mod_revision != after.mod_revision
 
     async def _write(self, steps: Sequence[Step], txn: AsyncTransaction[bytes]) -> None:
-        for key, before, revision in steps:
-            if old := self._alive(key, before):
-                ttl = max(1, old.expiry_ms - self._clock_ms(key)) / 1000 if old.expiry_ms else None
-                if revision:
-                    txn.put(key, old.value, ttl=ttl, if_revision=revision)
-                else:
-                    txn.put(key, old.value, ttl=ttl, if_absent=True)
-            elif revision:
+        for key, old, revision in steps:
+            if old is None:
                 txn.delete(key, if_revision=revision)
+                continue
+            ttl = max(1, old.expiry_ms - self._clock_ms(key)) / 1000 if old.expiry_ms else None
+            if revision:
+                txn.put(key, old.value, ttl=ttl, if_revision=revision)
+            else:
+                txn.put(key, old.value, ttl=ttl, if_absent=True)
 
     def _clock_ms(self, key: bytes) -> float:
         """Returns the present time on the clock of the key's partition."""
@@ -252,6 +251,13 @@ def _is_renewal(before: Record | None, after: Record | None) -> bool:
     return bool(before and after and after.expiry_ms > before.expiry_ms + TTL_PRECISION_MS)
 
 
-def _move(plan: Plan, source: Effect, target: Effect) -> None:
-    plan[target] += plan[source]
-    plan[source] = []
+def _with_renewal(before: Record | None, now: Record | None) -> Record | None:
+    """Returns `before` with the longer TTL of `now`, if a renewal may have set that TTL.
+
+    The write that changed the value is no renewal, so the key must have had another.
+    """
+    if not (before and now and before.expiry_ms and _is_renewal(before, now)):
+        return None
+    is_same_key = now.create_revision == before.create_revision
+    writes = now.version - before.version if is_same_key else now.version
+    return replace(before, expiry_ms=now.expiry_ms) if writes > 1 else None

@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
+from kvstore.codec.record import Record
 from kvstore.datatools.archive.names import Increment, format_time
 from kvstore.datatools.archive.timeline import Gap, Period
+from kvstore.datatools.history.nearby import (
+    PAUSE_MS_MIN,
+    following_changes,
+    last_change,
+    written_keys,
+)
 from kvstore.datatools.history.past import Past
+from kvstore.datatools.history.selection import Selection
 from kvstore.errors import ConfigurationError
 
 _MARK_LAG_MS: Final = 50
@@ -27,27 +36,85 @@ class Window(NamedTuple):
     after: Increment
 
 
-def find_window(past: Past, since_ms: int, until_ms: int | None) -> Window:
+class Edges(NamedTuple):
+    """What is in doubt at the ends of a window."""
+
+    preceding_ms: int | None
+    """The last change just before the window, which may be a part of the mistake."""
+    early_keys: set[bytes]
+    late_keys: set[bytes]
+    """The keys whose writes in the window may be from before --since, and from after --until."""
+    doubtful_ms: int | None
+    """The mark after the window, if it has changes that may be from before --until."""
+    following_ms: int | None
+    """The end of the changes that follow the window, which may be a part of the mistake."""
+
+
+def find_window(past: Past, selection: Selection, since_ms: int, until_ms: int | None) -> Window:
     """Returns the window that covers the writes between two times, or up to the newest mark.
 
     Raises ConfigurationError, with a time that works, if the backup does not cover one of them.
     """
     before = _mark_before(past, since_ms, until_ms)
-    after = past.newest if until_ms is None else _mark_after(past, until_ms)
+    after = past.newest if until_ms is None else _mark_up_to(past, until_ms)
+    if until_ms is not None and until_ms != after.time_ms:  # a time that `history` prints is exact
+        after = _widened(past, selection, after, since_ms, until_ms)
     return Window(before, max(before, after, key=lambda each: each.number))
 
 
-def doubtful_mark(past: Past, window: Window, until_ms: int | None) -> Increment | None:
+def find_edges(
+    past: Past,
+    selection: Selection,
+    window: Window,
+    since_ms: int,
+    until_ms: int | None,
+    old_records: Mapping[bytes, Record | None],
+) -> Edges:
+    """Looks at both ends of `window`. `old_records` are the keys that its undo takes back."""
+    early = _keys_before_since(past, selection, window, since_ms, old_records)
+    recent_ms = since_ms - PAUSE_MS_MIN
+    preceding_ms = last_change(past, selection, recent_ms, window.before, lambda _key, _new: True)
+    if until_ms is None:
+        return Edges(preceding_ms, early, set(), None, None)
+    late = _keys_after_until(past, selection, window, until_ms, old_records)
+    doubtful = _doubtful_mark(past, window, until_ms)
+    end_ms, has_doubt = following_changes(past, selection, window.after, doubtful, old_records)
+    doubtful_ms = doubtful.time_ms if doubtful and has_doubt else None
+    return Edges(preceding_ms, early, late, doubtful_ms, end_ms)
+
+
+def _doubtful_mark(past: Past, window: Window, until_ms: int) -> Increment | None:
     """Returns the mark after `window`, if it may have writes from before `until_ms`.
 
     The backup does not record whether a mark is late because the cluster was idle, or because the
     backup was slow or has a long interval.
     """
     end_ms = window.after.time_ms
-    if until_ms is None or end_ms == until_ms or end_ms >= until_ms + _MARK_LAG_MS:
+    if end_ms == until_ms or end_ms >= until_ms + _MARK_LAG_MS:
         return None
     following = next(past.increments_after(window.after.number), None)
     return None if following is None or following.interruption else following
+
+
+def _keys_before_since(
+    past: Past, selection: Selection, window: Window, since_ms: int, wanted: Container[bytes]
+) -> set[bytes]:
+    """Returns the `wanted` keys whose writes in `window` may be from before `since_ms`."""
+    first = next(past.increments_after(window.before.number), None)
+    if first is None or not window.before.time_ms + 1 < since_ms < first.time_ms:
+        return set()
+    last = min(first.number + (first.time_ms < since_ms + _MARK_LAG_MS), window.after.number)
+    return written_keys(past, selection, first.number, last, wanted)
+
+
+def _keys_after_until(
+    past: Past, selection: Selection, window: Window, until_ms: int, wanted: Container[bytes]
+) -> set[bytes]:
+    """Returns the `wanted` keys whose writes in `window` may be from after `until_ms`."""
+    if window.after.time_ms <= until_ms:
+        return set()
+    first = past.increment_at(until_ms).number + 1
+    return written_keys(past, selection, first, window.after.number, wanted)
 
 
 def _mark_before(past: Past, since_ms: int, until_ms: int | None) -> Increment:
@@ -72,7 +139,7 @@ def _mark_before(past: Past, since_ms: int, until_ms: int | None) -> Increment:
     raise ConfigurationError(f"--since is in the {gap}{advice}")
 
 
-def _mark_after(past: Past, until_ms: int) -> Increment:
+def _mark_up_to(past: Past, until_ms: int) -> Increment:
     if until_ms > past.end_ms:
         raise ConfigurationError(
             f"--until is after the end of the backup: give --until '{format_time(past.end_ms)}'"
@@ -83,16 +150,30 @@ def _mark_after(past: Past, until_ms: int) -> Increment:
             at_ms and f". To {verb} all changes in the gap, give --until '{format_time(at_ms)}'"
         )
         raise ConfigurationError(f"--until is in the {gap}{advice or ''}")
-    found = past.increment_at(until_ms)
-    if found.time_ms == until_ms:  # as `history` prints it
-        return found
-    for each in past.increments_after(found.number):
+    return past.increment_at(until_ms)
+
+
+def _widened(
+    past: Past, selection: Selection, last: Increment, since_ms: int, until_ms: int
+) -> Increment:
+    """Returns the mark that has the last writes before `until_ms`, if the mistake had just begun or
+    the keys were still changing. Otherwise returns `last`, the mark before that time.
+
+    Keys with a TTL prove nothing: a running application changes its counters all the time.
+    """
+    found, recent_ms = last, until_ms - _NEXT_MARK_MS_MAX
+    for each in past.increments_after(last.number):
         is_next = each.number == found.number + 1 and not each.interruption
         is_needed = found.time_ms < until_ms + _MARK_LAG_MS
         if not (is_next and is_needed and each.time_ms <= until_ms + _NEXT_MARK_MS_MAX):
             break
         found = each
-    return found
+    if found is last or since_ms >= recent_ms:
+        return found
+    change_ms = last_change(
+        past, selection, recent_ms, last, lambda _key, new: not (new and new.expiry_ms)
+    )
+    return found if change_ms else last
 
 
 def _times_from(since_ms: int, until_ms: int | None) -> str:

@@ -10,7 +10,8 @@ from kvstore.cli.history import source
 from kvstore.cli.options import Options
 from kvstore.datatools.archive.names import format_time
 from kvstore.datatools.history import later_writes
-from tests.datatools.history.model import STEP_MS, Model, ModelStream
+from kvstore.datatools.history import undo as undo_module
+from tests.datatools.history.model import Model, ModelStream
 
 
 @pytest.fixture
@@ -34,13 +35,22 @@ def empty_model(command, tmp_path, monkeypatch):
 
     model = Model(tmp_path / "the archive")
     monkeypatch.setenv("KVSTORE_BACKUP", str(model.folder))
-    monkeypatch.setattr(time, "time", lambda: model.number * STEP_MS / 1000)
-    monkeypatch.setattr(time, "time_ns", lambda: model.number * STEP_MS * 1_000_000)
+    monkeypatch.setattr(time, "time", lambda: model.time_ms / 1000)
+    monkeypatch.setattr(time, "time_ns", lambda: model.time_ms * 1_000_000)
     monkeypatch.setattr(Options, "run_transfer", lambda _self, work: asyncio.run(work(model)))
     monkeypatch.setattr(source, "_ask_cluster", lambda *_arguments: (model.cluster_id, None))
     monkeypatch.setattr(source, "_wait", wait_for_backup)
     monkeypatch.setattr(later_writes, "ChangedKeys", ModelStream)
     return model
+
+
+@pytest.fixture
+def in_seconds(empty_model, monkeypatch):
+    """A model with a mark each second. Its TTLs do not run while a command does."""
+    empty_model.step_ms = 1000
+    clock = SimpleNamespace(time_ns=time.time_ns, monotonic=time.time)
+    monkeypatch.setattr(undo_module, "time", clock)
+    return empty_model
 
 
 @pytest.fixture

@@ -18,14 +18,16 @@ from tests.backup.files import header, write_section
 
 STEP_S = 1000
 STEP_MS = 1000 * STEP_S
-"""Mark n is at n steps. A step is so long that the test's own duration does not matter."""
+"""Mark n is at n steps. A step is so long that the test's own duration does not matter.
+`in_seconds` (conftest.py) gives a model the real interval of a second."""
 CLOCK_OFFSETS_MS = (5 * STEP_MS, 70 * STEP_MS)
 
 
 class Model:
     """Also stands in for the client and the transaction of an undo."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, step_ms=STEP_MS):
+        self.step_ms, self.time_ms = step_ms, 0
         self.folder, self.data, self.dirty = folder, {}, set()
         self.number = self.recovery_index = 0
         self.revision = 1000  # above those in the headers of the bases
@@ -34,7 +36,7 @@ class Model:
         self.mark(Cause.FIRST)
 
     def clock(self, key, at_ms=None):
-        return (at_ms or self.number * STEP_MS) + CLOCK_OFFSETS_MS[partition_for(key, 2)]
+        return (at_ms or self.time_ms) + CLOCK_OFFSETS_MS[partition_for(key, 2)]
 
     def put(self, key, value, ttl=None, if_revision=None, if_absent=False):
         old = self._write(ChangeKind.PUT, key, 0 if if_absent else if_revision)
@@ -77,14 +79,15 @@ class Model:
 
     def mark(self, cause=None, early=()):
         """Writes an increment, and returns its time. The keys in `early` change just after."""
-        gap = cause and Interruption(cause, self.number * STEP_MS)
+        gap = cause and Interruption(cause, self.time_ms)
         self.number += 1
+        self.time_ms += self.step_ms
         for key, record in list(self.data.items()):
             if 0 < record.expiry_ms <= self.clock(key):
                 self._write(ChangeKind.EXPIRY, key)
         if cause not in (None, Cause.STALL):
             self.chain, self._follows, self.dirty = self.number, "", set()
-        time_ms, file = self.number * STEP_MS, io.BytesIO()
+        time_ms, file = self.time_ms, io.BytesIO()
         mark = StoredMark("c1", 0, (self.revision,) * 2, self._clocks(), time_ms, self._follows)
         writer = IncrementWriter(file, mark)
         writer.add((key, self._encoded(key)) for key in sorted(self.dirty.union(early)))
@@ -119,11 +122,11 @@ class Model:
     def stop_backup(self):
         """Stops the backup until the next mark."""
         head = read_head(DirectoryStore(self.folder))[0]
-        stopped = replace(head, owner="", confirmed_ms=self.number * STEP_MS)
+        stopped = replace(head, owner="", confirmed_ms=self.time_ms)
         (self.folder / HEAD).write_bytes(stopped.encode())
 
     def _clocks(self):
-        return tuple(self.number * STEP_MS + each for each in CLOCK_OFFSETS_MS)
+        return tuple(self.time_ms + each for each in CLOCK_OFFSETS_MS)
 
     def _encoded(self, key):
         return encode_record(*astuple(self.data[key])) if key in self.data else None

@@ -5,11 +5,12 @@ test_real_nodes.py runs the suggested commands that need a real cluster.
 
 import re
 import shlex
+from pathlib import Path
 
 import pytest
 
 from kvstore.datatools.archive.names import Cause, format_time
-from kvstore.datatools.history import later_writes
+from kvstore.datatools.history import nearby
 from tests.datatools.history.model import STEP_MS, STEP_S
 
 GOOD = {b"a": b"10", b"b": b"10"}
@@ -131,6 +132,56 @@ def test_new_keys_with_a_ttl_lead_to_the_option_that_deletes_them(model, follow,
     assert model.values() == GOOD
 
 
+def test_the_option_that_deletes_keys_with_a_ttl_keeps_the_writes_since_the_first_run(model, undo):
+    model.put(b"imported", b"bad", 99 * STEP_S)
+    at = model.mark()
+    (options,) = suggested_options(undo(at))
+    model.put(b"order", b"paid")
+    assert (undo(at, None, *options).code, model.values()) == (0, GOOD | {b"order": b"paid"})
+
+
+def test_the_rest_of_a_mistake_that_wrote_keys_twice_is_undone_from_its_start(in_seconds, undo):
+    model = in_seconds
+    for key in GOOD:
+        model.put(key, b"10")
+    model.base()
+    for key in GOOD:
+        model.delete(key)
+    at = model.mark()
+    model.put(b"a", b"bad")
+    model.mark()
+    (options,) = suggested_options(undo(at, at, "--skip-changed"))
+    assert (undo(None, None, *options).code, model.values()) == (0, GOOD)
+
+
+@pytest.mark.parametrize("is_change", [False, True])
+def test_only_real_changes_beside_the_window_are_pointed_out(in_seconds, undo, is_change):
+    def live():
+        for _ in range(3):
+            model.put(b"session", b"%d" % (model.number * is_change), 60)
+            model.mark()
+
+    model = in_seconds
+    for key, ttl in {b"session": 60, b"ends before": 2.5, b"ends after": 6.5}.items():
+        model.put(key, b"0", ttl)
+    model.base()
+    live()
+    model.put(b"a", b"bad")
+    at = model.mark()
+    live()
+    messages = undo(at, at).err
+    assert ["an earlier --since" in messages, "more changes follow" in messages] == [is_change] * 2
+
+
+@pytest.mark.parametrize("has_end", [False, True])
+def test_a_refusal_names_until_only_if_it_was_given(model, undo, has_end):
+    at = model.mark()
+    model.mark = lambda: None  # the backup lacks the latest write
+    model.put(b"a", b"busy")
+    refusal = undo(at, at if has_end else None)
+    assert (refusal.code, "--until" in refusal.err) == (6, has_end)
+
+
 def test_a_second_run_does_not_suggest_undoing_the_first(model, undo):
     model.put(b"new", b"bad")
     at = model.mark()
@@ -140,7 +191,7 @@ def test_a_second_run_does_not_suggest_undoing_the_first(model, undo):
 
 
 def test_the_undo_of_the_rest_does_not_suggest_undoing_the_first_part(model, undo, monkeypatch):
-    monkeypatch.setattr(later_writes, "_PAUSE_MS_MIN", STEP_MS)
+    monkeypatch.setattr(nearby, "PAUSE_MS_MIN", STEP_MS)
     at = model.mark()
     model.put(b"c", b"bad")
     model.mark()
@@ -200,3 +251,22 @@ def test_refusals_lead_to_the_list_of_intact_times(model, command, undo):
     base.write_bytes(bytes(base.stat().st_size))
     check = shlex.split(re.search("kvstore (restore .*)", undo(at).err)[1])
     assert base.name in command(*check).err
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        "Each key gets its old value, with the TTL that it would have left.",
+        "A key that was new, or would have expired by now, is deleted.",
+        "Locks and pub/sub messages are skipped.",
+        "In doubt, undo leaves a key as it is, and the last line says partly undone",
+        "A key with a TTL is deleted only with --delete-expiring.",
+        "A TTL that may have been renewed stays.",
+        "If any other key to undo was written again later, nothing is changed",
+        "The plan warns if it may undo writes from outside the given times",
+    ],
+)
+def test_the_help_and_the_manual_state_the_same_rules(command, rule):
+    manual = Path(__file__).parents[3] / "docs/operate/backup-and-recovery.md"
+    for text in (command("undo", "--help").out.decode(), manual.read_text()):
+        assert rule in " ".join(re.sub('[`"]', "", text).split())

@@ -93,17 +93,45 @@ def test_a_second_run_changes_nothing_and_an_undo_can_be_undone(model, undo):
 
 @pytest.mark.parametrize(
     ("early_ms", "cause", "is_undone"),
-    [(STEP_MS, None, False), (900, None, True), (60_000, None, False), (900, Cause.STALL, False)],
+    [(1000, None, False), (900, None, True), (900, Cause.STALL, False)],
 )
-def test_the_window_ends_at_the_mark_with_the_last_writes_but_not_much_later(
-    model, undo, early_ms, cause, is_undone
+def test_the_window_ends_at_the_mark_with_the_last_writes_of_a_running_job(
+    in_seconds, undo, early_ms, cause, is_undone
 ):
-    since_ms = model.mark()
+    model = in_seconds
+    model.base()
+    since_ms = model.time_ms + 1
+    for key in (b"first", b"second", b"third"):
+        model.put(key, b"1")
+        model.mark()
     model.put(b"last", b"1")
     until_ms = model.mark(cause) - early_ms
     model.put(b"later", b"1")
-    undo(since_ms, until_ms)
+    done = undo(since_ms, until_ms)
     assert (b"last" not in model.data, b"later" in model.data) == (is_undone, True)
+    assert ("1 key (last) that may be from after --until" in done.err) == is_undone
+
+
+def test_the_times_of_a_brief_mistake_include_its_mark(model, undo):
+    at = model.mark()
+    done = undo(at - 700, at - 600)
+    assert (done.out, model.values()) == (b"undone: 2 restored\n", GOOD)
+    assert "2 keys (a, b) that may be from before --since" in done.err
+
+
+@pytest.mark.parametrize("has_counter", [False, True])
+def test_a_write_just_after_until_stays_if_the_mistake_was_over(in_seconds, undo, has_counter):
+    model = in_seconds
+    model.base()
+    model.put(b"a", b"bad")
+    since_ms = model.mark()
+    for count in range(4):
+        if has_counter:
+            model.put(b"rate", b"%d" % count, 60)
+        until_ms = model.mark() + 300
+    model.put(b"order", b"paid")
+    done = undo(since_ms, until_ms)
+    assert (model.data.keys() - {b"rate"}, b"partly undone" in done.out) == ({b"order"}, True)
 
 
 @pytest.mark.parametrize("early_ms", [1600, 60_000, STEP_MS + 10])
@@ -170,15 +198,71 @@ def test_an_added_shortened_or_removed_ttl_is_listed_and_undone(model, undo, com
         b"0 changed\t0 deleted\t2 expired",
         b"3 changed\t0 deleted\t0 expired",
     ]
-    assert (undo(at, at).out, model.data[b"a"].expiry_ms) == (b"undone: 3 restored\n", 0)
+    assert undo(at, at).out == b"partly undone: 3 restored, 1 left with longer TTL\n"
+    assert model.data[b"a"].expiry_ms == 0
     assert [steps_left(model, k) for k in (b"shortened", b"removed", b"renewed")] == [17, 17, 48]
 
 
-def test_a_bad_value_with_a_ttl_goes_if_the_good_one_would_have_expired(model, undo):
+def test_a_bad_value_with_a_ttl_goes_only_on_request_if_the_good_one_would_have_expired(
+    model, undo
+):
     model.put(b"price", b"good", 1.5 * STEP_S)
     model.mark()
     model.put(b"price", b"bad", 99 * STEP_S)
-    assert (undo(model.mark()).out, model.values()) == (b"undone: 1 deleted\n", BAD)
+    at = model.mark()
+    assert undo(at).out == b"partly undone: 1 left to expire\n"
+    assert (undo(at, None, "--delete-expiring").out, model.values()) == (
+        b"undone: 1 deleted\n",
+        BAD,
+    )
+
+
+@pytest.mark.parametrize(
+    ("old_steps", "is_renewed", "result", "value", "steps"),
+    [
+        (2.5, True, b"partly undone: 1 left to expire", b"bad", 49),
+        (9, True, b"partly undone: 1 restored, 1 left with longer TTL", b"good", 49),
+        (9, False, b"undone: 1 restored", b"good", 6),
+    ],
+)
+def test_a_damaged_session_keeps_its_renewal_but_not_a_ttl_of_the_mistake(
+    model, undo, old_steps, is_renewed, result, value, steps
+):
+    model.put(b"session", b"good", old_steps * STEP_S)
+    model.mark()
+    model.put(b"session", b"bad", (old_steps - 1 if is_renewed else 50) * STEP_S)
+    at = model.mark()
+    if is_renewed:
+        model.put(b"session", b"bad", 50 * STEP_S)
+    model.mark()
+    assert undo(at).out.strip() == result
+    assert (model.values()[b"session"], steps_left(model, b"session")) == (value, steps)
+
+
+def test_a_session_whose_old_ttl_ends_during_the_question_is_not_deleted(in_seconds, undo, answer):
+    model = in_seconds
+    model.put(b"session", b"good", 5)
+    model.base()
+    model.put(b"session", b"bad", 600)
+    answer("yes\n", meanwhile=lambda: [model.mark() for _ in range(5)])
+    assert undo(model.mark(), yes=False).out == b"partly undone: 1 left to expire\n"
+    assert model.commits == 0
+
+
+@pytest.mark.parametrize("exists_now", [False, True])
+@pytest.mark.parametrize("is_new", [False, True])
+def test_a_busy_key_with_a_ttl_that_is_left_anyway_is_no_conflict(model, undo, is_new, exists_now):
+    if not is_new:
+        model.put(b"lease", b"0", 2.5 * STEP_S)
+    since_ms = model.mark()
+    model.mark()
+    model.put(b"lease", b"1", 9 * STEP_S) if is_new else model.delete(b"lease")
+    until_ms = model.mark()
+    model.put(b"lease", b"2", 9 * STEP_S)
+    if not exists_now:
+        model.delete(b"lease")
+    assert undo(since_ms, until_ms).code == 0
+    assert model.values() == GOOD | ({b"lease": b"2"} if exists_now else {})
 
 
 def test_a_small_collection_is_an_ordinary_key_and_the_gateways_own_keys_are_skipped(model, undo):
