@@ -124,7 +124,8 @@ def have_an_accident(shop, random):
     since_ms = random.choice([mark_of(begin_ms), begin_ms, begin_ms - random.randrange(3000)])
     until_ms = random.choice([None, mark_of(end_ms), mark_of(end_ms), end_ms, quiet_until_ms])
     options = {"--since": since_ms, "--until": until_ms and max(since_ms, until_ms)}
-    return {name: at for name, at in options.items() if at}
+    skips = {"--skip-changed": None} if random.random() < 0.5 else {}
+    return {name: at for name, at in options.items() if at} | skips
 
 
 def line_with(words, messages):
@@ -179,7 +180,8 @@ def run_and_judge(shop, command, options, since_ms):
     in_use = set() if "--delete-expiring" in options else {*SESSIONS, *COUNTERS}
     for key in records.keys() & in_use:
         assert key in model.data, f"{key} was in use, and is deleted: {story}"
-        assert key in COUNTERS or model.data[key].expiry_ms >= records[key].expiry_ms - 1000, story
+        lost_ms = records[key].expiry_ms - model.data[key].expiry_ms
+        assert key in COUNTERS or lost_ms < 1000, f"a session has lost its renewal: {story}"
 
     # A time from `history` stands for all writes of its second.
     first_ms = since_ms - (1000 if since_ms % 1000 == 0 else 1)
@@ -188,6 +190,9 @@ def run_and_judge(shop, command, options, since_ms):
     is_cut = shop.written(0, first_ms, is_good=False) and "an earlier --since" in done.err
     lost = good - shop.good_keys()
     gone = {key for key in records.keys() - model.data.keys() if key in shop.good}
+    spoiled = {key for key, each in model.data.items() if each.value == b"bad"}
+    spoiled = {key for key in spoiled if model.data[key] != records.get(key)}
+    assert is_cut or not spoiled, f"the undo goes back into the mistake: {story}"
     recent = (shop.written(until_ms - QUIET_MS, until_ms, is_good=each) for each in (False, True))
     if set().union(*recent) <= COUNTERS and until_ms - since_ms > QUIET_MS:
         later = shop.written(until_ms, model.time_ms, is_good=True)
