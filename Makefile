@@ -49,7 +49,7 @@ MUTANTS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-slow-nodes chaos-storage simulate mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -152,6 +152,9 @@ chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts,
 
 chaos-operator: $(READY_DEV) ## Simulate an operator who stops nodes, edits flags and boots old machines, in 200 seeds (15 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/careless tests/simulation/survival -m chaos
+
+chaos-slow-nodes: $(READY_DEV) ## Compare the reactions to slow nodes with doing nothing, in 300 seeds, and load a busy host (30 minutes)
+	$(PYTEST) --numprocesses $(JOBS) tests/simulation/slow_nodes tests/process/faults/test_slow_cpu.py -m chaos
 
 chaos-docker: $(READY) ## Inject faults into a cluster of containers and check the history (2 minutes; needs Docker; CHAOS=)
 	$(BIN)/kvstore chaos --compose docker-compose.yml $(CHAOS)

@@ -33,6 +33,7 @@ BENCHMARKS: Final = {
     "redis-pipelines": ("redis.pipelines", "the Redis gateway's CPU time beside another release"),
     "scaling": ("scaling", "the cost of many partitions, many keys and large values"),
     "security": ("security", "the cost of encryption and permissions; the gain of lease reads"),
+    "slow-node": ("slow_node", "the throughput beside a node that is short of CPU"),
     "snapshots": ("snapshots", "the cost of snapshots of the whole cluster for writers"),
     "soak": ("soak", "growth of memory, files or latency over half an hour"),
     "sustained": ("large.sustained", "half an hour of random puts on ten million keys"),

@@ -10,7 +10,7 @@ connection with all other messages, and give three figures for each link:
 | cut | nothing has arrived from the peer for four election timeouts | a firewall, a dead peer |
 
 Each probe also carries the sender's own figures, so a node can compare its links with the links
-between its peers (fitness.py). All durations derive from the Raft timeouts; those above are the
+between its peers (fitness/). All durations derive from the Raft timeouts; those above are the
 defaults. The clocks of two nodes are never compared.
 
 A busy process and a full link also hold up probes, and neither is a fault. So a node subtracts the
@@ -62,6 +62,16 @@ class LinkFigures:
 _FAULTLESS: Final = LinkFigures()
 
 
+@dataclass(frozen=True, slots=True)
+class CpuFigures:
+    """What a node has measured of its event loop in one period (fitness/slow_cpu.py)."""
+
+    lag_s: float
+    """How late the ticks were on average."""
+    share: float
+    """The CPU time of the loop's thread, as a share of the period."""
+
+
 @dataclass(slots=True)
 class LinkProbe:
     """A keep-alive that measures its link. Older releases ignore it, and send none."""
@@ -85,7 +95,11 @@ class LinkProbe:
     is_retransmitting: bool = False
     """Whether the sender's connection to the receiver loses many packets."""
     sync_s: float | None = None
-    """How long the sender's log writes take (slow_disk.py); None if that is unknown."""
+    """How long the sender's log writes take (fitness/slow_disk.py); None if that is unknown."""
+    cpu: CpuFigures | None = None
+    """None if the sender has just started, or runs a release before 0.10.0."""
+    has_backlog: bool = False
+    """Whether the sender is slow to apply committed entries (fitness/backlog.py)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,6 +163,8 @@ class LinkMeter:
         """Whether the probes say that this node should not lead."""
         self.sync_s: float | None = None
         """The time of this node's log writes, as the probes report it."""
+        self.cpu: CpuFigures | None = None
+        self.has_backlog = False
         self._contacts = contacts
         self._interval_s = config.heartbeat_ticks * tick_s
         self._cut_ticks = CUT_PERIODS * config.election_ticks_min
@@ -233,6 +249,8 @@ class LinkMeter:
             PADDING_BYTES if self._is_padding_due(link) else 0,
             link.is_retransmitting,
             self.sync_s,
+            self.cpu,
+            self.has_backlog,
         )
 
     def _is_padding_due(self, link: _Link) -> bool:
@@ -292,10 +310,10 @@ class LinkMeter:
         return max(shortest, default=0.0)
 
     @property
-    def peers_sync_s(self) -> list[float]:
-        """How long log writes take on the live peers that have written lately."""
+    def live_probes(self) -> list[LinkProbe]:
+        """The last probe of each live peer that sends probes."""
         probes = [link.last for peer, link in self._links.items() if self._contacts.is_alive(peer)]
-        return [each.sync_s for each in probes if each is not None and each.sync_s is not None]
+        return [each for each in probes if each is not None]
 
     def added_delay_s(self, peer: ReplicaId) -> float:
         """Returns by how much the round trip to `peer` exceeds the shortest one ever measured."""

@@ -105,7 +105,7 @@ class PeerContacts:
         self._observers.pop(peer, None)
 
     def record_unfit(self, peer: ReplicaId, *, accepts_entries: bool, for_ticks: int) -> None:
-        """Records `peer`'s report that it is unfit to lead (fitness.py).
+        """Records `peer`'s report that it is unfit to lead (fitness/).
 
         `accepts_entries` says whether it can still store log entries. The report is valid for
         `for_ticks` ticks, or until the peer sends another.

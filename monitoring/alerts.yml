@@ -111,6 +111,14 @@ groups:
         annotations:
           summary: "Node {{ $labels.follower }} lacks {{ $value | humanize }} log entries."
 
+      - alert: KvstoreNodeShortOfCpu
+        # A node that has handed over seems to recover, until it leads again.
+        expr: avg_over_time(kvstore_short_of_cpu[10m]) > 0.5
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} is short of CPU, and should not lead."
+
       - alert: KvstoreNodeBusy
         expr: rate(kvstore_round_duration_seconds_sum[5m]) > 0.8
         for: 15m

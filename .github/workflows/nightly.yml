@@ -25,6 +25,7 @@ jobs:
           - chaos-docker
           - chaos-zones
           - chaos-network
+          - chaos-slow-nodes
           - chaos-storage
     runs-on: ubuntu-24.04
     timeout-minutes: 180

@@ -1,4 +1,4 @@
-"""Monitors the disk for lack of space, deleted files, slow syncs and hangs.
+"""Monitors the disk for lack of space, deleted files and hangs.
 
 A node that is short of space refuses puts, and a node with a hung disk cannot persist them. In both
 cases other nodes should lead its groups (fitness_guard.py). While its disk hangs, the node wins no
@@ -14,8 +14,7 @@ from typing import Final
 
 import structlog
 
-from kvstore.cluster.disk_watch import DiskState, DiskTimeout, DiskWatch
-from kvstore.cluster.slow_disk import SlowDiskWatch
+from kvstore.cluster.fitness.stuck_disk import DiskState, DiskTimeout, DiskWatch
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.replica.host import Host
 from kvstore.replica.space import Space
@@ -67,30 +66,30 @@ class DiskGuard:
         self._log_worker = log_worker
         self._measure = measure
         self._watch = DiskWatch(DiskTimeout.from_election_timeout(host.config.election_ticks_max))
-        self._speed = SlowDiskWatch(host.links.tick_s)
         self._is_measuring = False
         self._last_states = (Space.ENOUGH, DiskState.HEALTHY)
 
     @property
     def unfit_reason(self) -> str:
-        """Why this node should not lead; empty if its disk is healthy."""
+        """Why this node cannot take writes; empty unless its disk is stuck or short of space."""
         if self._watch.state is DiskState.STUCK:
             return "a write to the commit log does not return: the disk does not answer"
-        if self._host.space.space is not Space.ENOUGH:
-            return self._host.space.reason
-        if self._speed.is_slow:
-            return (
-                f"its disk is slow: a sync recently took {1000 * self._speed.slow_sync_s:.0f} ms,"
-                " several times as long as on the other nodes"
-            )
-        if self._watch.state is DiskState.RECOVERING:
-            return "a write to the commit log took very long a moment ago"
-        return ""
+        return "" if self._host.space.space is Space.ENOUGH else self._host.space.reason
 
     @property
     def is_stuck(self) -> bool:
         """Whether the disk hangs."""
         return self._watch.state is DiskState.STUCK
+
+    @property
+    def was_stuck(self) -> bool:
+        """Whether the disk answers again, but hung a moment ago."""
+        return self._watch.state is DiskState.RECOVERING
+
+    @property
+    def bytes_written(self) -> int:
+        """The total size of the log writes that have ended."""
+        return self._log.bytes_written
 
     @property
     def writing_ticks(self) -> int:
@@ -103,7 +102,6 @@ class DiskGuard:
         if host.is_stopped:
             return
         self._watch.tick(host.pipeline.write_in_flight)
-        self._time_syncs()
         is_stall = host.applies.is_stalled and not host.pipeline.is_refused
         host.space.record_refusal(self._refused_by(), self._log.shortage, is_stall=is_stall)
         if host.ticks % _MEASURE_TICKS == 0 and not self._is_measuring:
@@ -113,23 +111,6 @@ class DiskGuard:
         is_short = host.space.space is Space.SHORT or host.space.is_full
         if is_short and host.ticks % _FLUSH_TICKS == 0:
             self._expedite_compaction()
-
-    def _time_syncs(self) -> None:
-        """Compares the disk with its peers. Keeps testing a slow disk, to see it recover."""
-        host, speed, pipeline = self._host, self._speed, self._host.pipeline
-        is_writing = pipeline.write_in_flight is not None
-        speed.tick(pipeline.writes_ended, self._log.bytes_written, is_writing=is_writing)
-        host.links.sync_s = speed.sync_s
-        if host.ticks % host.config.election_ticks_min:
-            return
-        was_slow = speed.is_slow
-        speed.review(host.links.peers_sync_s)
-        if speed.is_slow and not was_slow:
-            _log.warning("this node hands its leaderships over", reason=self.unfit_reason)
-        elif was_slow and not speed.is_slow:
-            _log.info("this node's disk is no longer slower than the others")
-        if speed.is_slow and host.space.space is Space.ENOUGH:
-            pipeline.test_disk()
 
     def _refused_by(self) -> str | None:
         if self._host.pipeline.is_refused:

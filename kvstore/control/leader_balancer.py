@@ -23,6 +23,7 @@ from kvstore.cluster.partition.placement import (
     drain_targets,
     transfers_to_preferred,
 )
+from kvstore.control.candidates import can_vote_in_time, transfer_candidates, voluntary_candidates
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
 
@@ -126,7 +127,7 @@ class LeaderBalancer:
         for group, replica in host.replicas.items():
             if not replica.is_leader:
                 continue
-            candidates = transfer_candidates(host, replica)
+            candidates = voluntary_candidates(host, replica)
             cuts = {} if cluster_map.gathered_on else count_cuts(replica.voters)
             own = cuts.get(self._me, 0)
             if not own:
@@ -136,7 +137,7 @@ class LeaderBalancer:
                 for peer in candidates.caught_up(CAUGHT_UP_LAG_ENTRIES)
                 if cuts.get(peer, own) <= own
                 and not host.flap_damping.must_wait(peer)
-                and self._can_vote_in_time(peer)
+                and can_vote_in_time(host, peer)
             ]
             if better := [peer for peer in ready if cuts.get(peer, own) < own]:
                 self._outreached[group] = before.get(group, 0) + 1
@@ -149,14 +150,6 @@ class LeaderBalancer:
                 leads[partition_of(group)] = TransferCandidates(lags)
         for partition, to in transfers_to_preferred(cluster_map, self._me, leads):
             host.transfer_leadership(group_of(partition), to)
-
-    def _can_vote_in_time(self, peer: ReplicaId) -> bool:
-        """Returns whether `peer` can finish a sync and persist its vote before a transfer times
-        out. Afterwards it would lack new entries, and depose this leader without winning."""
-        links = self._host.links
-        probe = links.last_probe(peer)
-        sync_s = 0.0 if probe is None else probe.sync_s or 0.0
-        return 2 * sync_s <= self._host.config.election_ticks_min * links.tick_s
 
     def _hand_over(self) -> None:
         leads: dict[GroupId, TransferCandidates] = {
@@ -178,27 +171,3 @@ def applied_map(host: Host) -> ClusterMap | None:
     """
     core = host.replicas[META_GROUP].core
     return host.meta.map if core.applied >= core.last_index else None
-
-
-def transfer_candidates(host: Host, replica: Replica) -> TransferCandidates:
-    """Returns the voters that could take over from the leader `replica`, each with its lag.
-
-    Only voters that were heard from recently and are fit to lead are included.
-    """
-    core = replica.core
-    last = core.last_index
-    recently = host.config.election_ticks_min
-    lags = {
-        replica_of(peer.replica): last - peer.match
-        for peer in core.status().peers
-        if peer.replica in core.configuration.voters
-    }
-    return TransferCandidates(
-        {
-            peer: lag
-            for peer, lag in lags.items()
-            if host.contacts.is_fit_to_lead(peer)
-            and host.links.can_take_over(peer)
-            and host.admission.silence_ticks(peer) < recently
-        }
-    )

@@ -5,7 +5,7 @@
 | cut | nothing arrives (cluster/links.py) |
 | lossy | messages keep stalling, and TCP retransmits many packets or one end is unfit |
 | flapping | the sender keeps going silent, and gets no leaderships back (cluster/flapping.py) |
-| slow | the round trip is far longer than between the other voters (cluster/fitness.py) |
+| slow | the round trip is far longer than between the other voters (cluster/fitness/bad_links.py) |
 | stuck | a voter sends heartbeats, but stores none of the committed entries that it lacks |
 """
 
@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from kvstore.cluster.fitness import STALLED_PERIODS_MIN
+from kvstore.cluster.fitness.bad_links import STALLED_PERIODS_MIN
 from kvstore.cluster.ids import GroupId, NodeId, ReplicaId, replica_of
 from kvstore.cluster.links import STALL_PERIODS, LinkStatus
 from kvstore.replica.host import Host

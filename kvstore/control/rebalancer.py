@@ -23,6 +23,7 @@ from kvstore.cluster.partition.planner_state import (
     PlannerSettings,
 )
 from kvstore.codec.routing import hash64
+from kvstore.control.candidates import has_backlog
 from kvstore.control.leader_balancer import applied_map
 from kvstore.control.membership import reachable_lags
 from kvstore.replica.host import Host
@@ -143,6 +144,8 @@ def ready_members(host: Host, replica: Replica) -> set[MemberId]:
     ready = {
         member
         for member, lag in reachable_lags(host, replica).items()
-        if lag <= lag_max and host.contacts.accepts_entries(replica_of(member))
+        if lag <= lag_max
+        and host.contacts.accepts_entries(replica_of(member))
+        and not has_backlog(host, replica.group, replica_of(member), replica.core.last_index - lag)
     }
     return ready - {replica.me} if host.space.space is Space.NONE else ready

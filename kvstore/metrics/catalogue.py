@@ -412,9 +412,16 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         MetricFamily(
             "kvstore_unfit_to_lead",
             MetricKind.GAUGE,
-            "1 while the node hands its partitions over, because of its disk or its links.",
+            "1 while the node should not lead, because of its disk, its CPU or its links.",
             lambda sources: int(bool(sources.this_node.unfit_reason())),
             alert_when="1: `kvstore status` gives the reason.",
+        ),
+        MetricFamily(
+            "kvstore_short_of_cpu",
+            MetricKind.GAUGE,
+            "1 while the node should not lead, because it gets less CPU time than it needs.",
+            lambda sources: int(sources.this_node.is_short_of_cpu()),
+            alert_when="1 for most of ten minutes.",
         ),
         MetricFamily(
             "kvstore_engine_write_duration_seconds",

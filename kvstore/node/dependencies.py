@@ -138,5 +138,7 @@ class NodeDependencies:
     """Returns the expiry of the certificates in use, as Unix times, under "node" and "ca"."""
     traffic: Callable[[], tuple[int, int]] = lambda: (0, 0)
     """Returns how many bytes the node has sent and received on all its connections."""
+    cpu_s: Callable[[], float] = float
+    """Returns the CPU time that the thread of the event loop has used."""
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""

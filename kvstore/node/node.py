@@ -313,6 +313,7 @@ class Node:
             round_times=self._round_times,
             slowest_log_write_s=lambda: self._storage.timed_log.slowest_s,
             unfit_reason=lambda: self._fitness_guard.unfit_reason,
+            is_short_of_cpu=lambda: self._fitness_guard.is_short_of_cpu,
             is_disk_stuck=lambda: self._disk_guard.is_stuck,
             links=lambda: self._fitness_guard.links(),  # noqa: PLW0108 - the guard is created later
             rebuilds=lambda: self._directory.rebuilds,
@@ -542,12 +543,15 @@ class Node:
         """Runs one tick. Missed ticks are skipped, so that a pause does not speed up timers."""
         tick_s = self._settings.tick_ms / 1000
         now_s = self._loop.time()
-        self._loop_lag.record(now_s - self._next_tick_s)
+        lag_s = now_s - self._next_tick_s
+        self._loop_lag.record(lag_s)
         self._next_tick_s = max(self._next_tick_s + tick_s, now_s)
         self._ticker = self._loop.call_at(self._next_tick_s, self._tick)
         self.host.tick()
         self._round_times.record(self.host.take_longest_round_s())
         with self.host.guard:
+            cpu_s, read_s = self._dependencies.cpu_s(), self._storage.engine.read_s
+            self._fitness_guard.time_tick(now_s, lag_s, cpu_s, read_s)
             for job in self._jobs:
                 job.tick()
             if self.host.ticks % _IDENTITY_RETRY_TICKS == 0 and self.host.meta.map is not None:

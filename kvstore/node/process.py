@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 import signal
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import partial
@@ -104,6 +105,7 @@ def real_dependencies(
         spans=spans,
         has_real_peers=True,
         traffic=TRAFFIC.totals,
+        cpu_s=time.thread_time,
         machine=machine_id(),
         certificate_expiries=certificate_expiries,
     )

@@ -133,14 +133,19 @@ class ApplyQueue:
         return group in self._at_disk and len(self._at_disk[group]) >= _BUNDLES_AT_DISK_MAX
 
     def is_overloaded(self, replica: Replica) -> bool:
-        """Whether `replica` must take no new entries, because its log has outrun a slow disk.
+        """Whether `replica` must take no new entries until it has applied those that it has.
 
-        Entries stay in memory until they are applied, and the log is written faster than cold
-        records are read.
+        Entries stay in memory until they are applied, and a slow disk or CPU writes the log faster
+        than it applies entries. A log may exceed its share of the memory while others leave theirs
+        unused. Uncommitted entries alone never overload a replica: they may need a later entry.
         """
-        if replica.group not in self._at_disk and replica.group not in self._cached:
+        share, core = self._logs_bytes // len(self._replicas), replica.core
+        if replica.log.cached_bytes <= share or core.applied >= core.commit:
             return False
-        return replica.log.cached_bytes > self._logs_bytes // len(self._replicas)
+        if replica.log.excess_bytes(core.applied) <= share:
+            return False
+        sizes = [each.log.excess_bytes(each.core.applied) for each in self._replicas.values()]
+        return sum(sizes) > self._logs_bytes
 
     def add(self, group: GroupId, entries: Sequence[Entry]) -> None:
         """Queues one or more committed entries, which must follow the entries already queued.

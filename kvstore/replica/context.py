@@ -56,7 +56,7 @@ class Stores:
     snapshot_bytes_per_tick: int = 1 << 40
     """The rate limit for all snapshots that this node sends, taken together."""
     logs_bytes: int = 1 << 40
-    """The memory that the groups' logs share while their entries wait for a slow disk."""
+    """The memory that the groups' logs share while their entries wait to be applied."""
 
 
 @dataclass(frozen=True, slots=True)

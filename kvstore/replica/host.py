@@ -23,6 +23,7 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.errors import ProposalRefused
+from kvstore.cluster.fitness.backlog import CommitHistory
 from kvstore.cluster.flapping import FlapDamping
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, member_of, replica_of
 from kvstore.cluster.links import LinkMeter, LinkProbe
@@ -104,6 +105,7 @@ class Host:
         self.contacts: Final = contacts
         self.links: Final = LinkMeter(me, contacts, config, hooks.tick_s)
         self.flap_damping: Final = FlapDamping(contacts, config.election_ticks_min)
+        self.commit_history: Final = CommitHistory()
         self.space: Final = space
         self._lost_files_ticks = 0
         self.ticks = 0
@@ -422,6 +424,9 @@ class Host:
         The message also says whether this node can still store log entries. That is the case if
         `takes_entries` is true and the disk is not full.
         """
+        self.contacts.record_unfit(
+            self.links.me, accepts_entries=True, for_ticks=self.config.election_ticks_min
+        )
         for peer in self.contacts.peers:
             self._send_unfit(peer, takes_entries=takes_entries)
 

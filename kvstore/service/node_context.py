@@ -58,6 +58,8 @@ class NodeContext:
     """Returns the warnings about this machine that the node's status shows."""
     links: Callable[[], Sequence[LinkStatus]] = tuple
     """Returns the links from this node's peers, and its faulty links to them."""
+    is_short_of_cpu: Callable[[], bool] = bool
+    """Returns whether the node should not lead because it gets too little CPU time."""
     is_disk_stuck: Callable[[], bool] = bool
     """Returns whether a write to the commit log hangs."""
     is_founded_by_mistake: Callable[[], bool] = lambda: False

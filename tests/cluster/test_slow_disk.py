@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.cluster.slow_disk import SlowDiskWatch
+from kvstore.cluster.fitness.slow_disk import SlowDiskWatch
 
 TICK_S = 0.05
 PERIOD_TICKS = 12

@@ -7,7 +7,7 @@ from typing import NoReturn
 
 import pytest
 
-from kvstore.cluster.disk_watch import DiskTimeout
+from kvstore.cluster.fitness.stuck_disk import DiskTimeout
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import ResourceExhausted

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from kvstore.cluster.fitness import RECOVERY_PERIODS
+from kvstore.cluster.fitness.verdict import RECOVERY_PERIODS
 from kvstore.cluster.flapping import FORGIVE_PERIODS
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.links import LinkProbe

@@ -3,7 +3,7 @@ leader itself cannot persist a vote."""
 
 from __future__ import annotations
 
-from kvstore.cluster.disk_watch import DiskTimeout
+from kvstore.cluster.fitness.stuck_disk import DiskTimeout
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.replica.requests import SectionStatus
 from tests.replica.world import RAFT, World

@@ -37,6 +37,21 @@ tests:
             exp_annotations:
               summary: "The cluster is degraded: the link from n2 to n1 is lossy."
 
+  - name: a node that is short of CPU whenever it leads, and one that was so for a minute
+    interval: 1m
+    input_series:
+      - series: kvstore_short_of_cpu{instance="n1"}
+        values: 0x10 1 0 1 1 0 1 1 1 1 0 1 1 1 1
+      - series: kvstore_short_of_cpu{instance="n2"}
+        values: 0x14 1 0x9
+    alert_rule_test:
+      - {alertname: KvstoreNodeShortOfCpu, eval_time: 15m}
+      - alertname: KvstoreNodeShortOfCpu
+        eval_time: 23m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations: {summary: "Node n1 is short of CPU, and should not lead."}
+
   - name: a disk that loses 10 GB an hour, and has 100 GB left after 6 hours
     interval: 5m
     input_series:

@@ -6,9 +6,11 @@ import sys
 from argparse import Namespace
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.admin.hot import describe_hot_spot, hot_spot_record
+from kvstore.cli.admin.leader_waits import describe_unsettled
 from kvstore.cli.admin.nodes import waiting_reasons
 from kvstore.cli.admin.status_summary import describe_leads, health_state, print_summary, problems
 from kvstore.cli.exits import ExitCode, print_error
@@ -41,7 +43,7 @@ from kvstore.console.printing import (
     write_line,
     write_table,
 )
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.parsing.values import checked_address, split_list
 
 if TYPE_CHECKING:
@@ -298,7 +300,10 @@ def _report_leaders(options: Options, placement: LeaderPlacement) -> int:
             write_rows(options.output, "node", ("node", "leads", "preferred"), rows)
     if not placement.unsettled:
         return ExitCode.DONE
-    print_message(f"{len(placement.unsettled)} leaders have not moved yet; they will move later")
+    status = None
+    with suppress(KVStoreError):
+        status = options.run(lambda client: client.status())
+    print_message(describe_unsettled(placement, status))
     return ExitCode.UNAVAILABLE
 
 

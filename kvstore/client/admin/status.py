@@ -76,7 +76,7 @@ class NodeStatus:
     log_write_ms_max: float | None = None
     """The slowest recent commit log write, including one still in progress."""
     unfit_reason: str | None = None
-    """Why the node should currently not be a leader. Empty if its disk and links are healthy."""
+    """Why the node should currently not be a leader. Empty if its disk, CPU and links are fine."""
     scrubs: int | None = None
     """The number of completed scrubs that the node has seen since it started."""
     scrub_mismatches: int | None = None

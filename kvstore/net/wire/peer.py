@@ -23,7 +23,7 @@ from kvstore.cluster.ids import (
     member_of,
     replica_of,
 )
-from kvstore.cluster.links import LinkFigures, LinkProbe
+from kvstore.cluster.links import CpuFigures, LinkFigures, LinkProbe
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
 from kvstore.cluster.raft.messages import (
     Message,
@@ -207,6 +207,9 @@ def _encode_probe(add: _Add, probe: LinkProbe) -> None:
         padding=bytes(probe.padding_bytes),
         is_retransmitting=probe.is_retransmitting,
         sync_ms=None if probe.sync_s is None else round(1000 * probe.sync_s),
+        lag_ms=0 if probe.cpu is None else round(1000 * probe.cpu.lag_s),
+        millicores=None if probe.cpu is None else round(1000 * probe.cpu.share),
+        has_backlog=probe.has_backlog,
     )
 
 
@@ -218,6 +221,7 @@ def _decode_probe(sending: ReplicaId, receiving: ReplicaId, probe: pb.LinkProbe)
     for at in range(0, len(numbers), _FIGURES_PER_LINK):
         peer, round_trip_ms, stalled_ms, cut = numbers[at : at + _FIGURES_PER_LINK]
         figures[ReplicaId(peer)] = LinkFigures(round_trip_ms / 1000, stalled_ms / 1000, bool(cut))
+    has_cpu = probe.HasField("millicores")
     return LinkProbe(
         member_of(sending, 0),
         member_of(receiving, 0),
@@ -231,6 +235,8 @@ def _decode_probe(sending: ReplicaId, receiving: ReplicaId, probe: pb.LinkProbe)
         len(probe.padding),
         probe.is_retransmitting,
         probe.sync_ms / 1000 if probe.HasField("sync_ms") else None,
+        CpuFigures(probe.lag_ms / 1000, probe.millicores / 1000) if has_cpu else None,
+        probe.has_backlog,
     )
 
 

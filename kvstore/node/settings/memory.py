@@ -62,7 +62,7 @@ class MemoryPlan:
 
     @property
     def logs_bytes(self) -> int:
-        """The log entries of all Raft groups, with those that wait for a slow disk."""
+        """The log entries of all Raft groups, with those that wait to be applied."""
         return _GROUPS_PLANNED * self.log_cache_bytes
 
 

@@ -16,6 +16,7 @@ from kvstore.commitlog.commit_log import CommitLog
 from kvstore.node.node import Node
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.checkers.checker import CheckerHooks
+from kvstore.proof.simulation.runtime.cpu import SimulatedCpu
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngine
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
@@ -89,6 +90,7 @@ class SimulatedNode(SimulatedMachine):
         self.files = MemoryFileSystem()
         self.engine = SimulatedEngine()
         self.disk_speed: Final = DiskSpeed()
+        self.cpu: Final = SimulatedCpu()
         self.state = MachineState.DOWN
         self.has_power = True
         """Whether the machine has power."""

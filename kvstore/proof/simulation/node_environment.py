@@ -91,6 +91,7 @@ class NodeEnvironment:
             sessions_max=self._sessions_max,
             level=machine.level,
             traffic=partial(cluster.network.traffic, machine.name),
+            cpu_s=machine.cpu.used_s,
         )
 
     def _channel_opener_for(self, user: str) -> OpenChannel:
@@ -173,6 +174,7 @@ class NodeEnvironment:
 
         def run() -> None:
             round_()
+            machine.cpu.charge_round(loop)
             if (
                 machine.is_wiped_impostor
                 and machine.running is not None

@@ -173,6 +173,18 @@ class LogStore:
         ):
             self.cached_bytes -= len(cache.popleft().data)
 
+    def excess_bytes(self, applied: Index) -> int:
+        """Returns the payload size of the entries in memory after `applied`, or 0 if the cache is
+        within its limit. The last record stays in memory after it is applied, and is left out."""
+        if self.cached_bytes <= self.cached_bytes_max:
+            return 0
+        size = self.cached_bytes
+        for entry in self._cache:
+            if entry.index > applied:
+                break
+            size -= len(entry.data)
+        return size
+
     def compact(self, through: Index) -> None:
         """Drops the entries up to `through`, which must be in the log, applied and persisted."""
         if not self._first_index <= through <= self._last_index:

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvstore.cluster.disk_watch import DiskState, DiskTimeout, DiskWatch
-from kvstore.cluster.fitness import StepDown, TransferLeadership, plan_step_down
+from kvstore.cluster.fitness.handover import StepDown, TransferLeadership, plan_step_down
+from kvstore.cluster.fitness.stuck_disk import DiskState, DiskTimeout, DiskWatch
 from kvstore.cluster.ids import ReplicaId
 
 TIMEOUT = DiskTimeout(stuck_ticks=4, step_down_ticks=8, recovery_ticks=10)

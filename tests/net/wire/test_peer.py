@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, Term, member_of
-from kvstore.cluster.links import LinkFigures, LinkProbe
+from kvstore.cluster.links import CpuFigures, LinkFigures, LinkProbe
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.messages import (
     AppendRequest,
@@ -266,6 +266,7 @@ def test_traced_entries_use_a_field_that_nodes_of_f8b6424_ignore() -> None:
 def test_probes_use_a_field_that_nodes_of_54ac6a3_ignore() -> None:
     figures = {ReplicaId(3): LinkFigures(0.3, 0.0, is_cut=True)}
     probe = LinkProbe(ME, PEER, 9, 1.5, 0.25, 10, 20, True, figures, 2000, True)
+    probe.cpu, probe.has_backlog = CpuFigures(0.025, 0.0), True
     sent = encode_round(ME, PEER, HANDSHAKE, [(META_GROUP, probe)])
     assert not sent.messages, "older nodes refuse unknown message kinds"
     assert sent.ByteSize() > 2000

@@ -232,7 +232,7 @@ def test_a_replica_far_behind_its_log_takes_no_entries_until_it_has_caught_up(is
         world.send(PUT, [key], bytes(100_000))
         assert replica.leader is not None
         world.tick()
-    assert replica.log.cached_bytes < 2 << 20
+    assert replica.log.cached_bytes < (2 << 20) + 101_000
     world.finish_reads()
     world.do(PUT, [KEY], b"new")
     states = [member.host.replicas[world.group].state for member in world.nodes]

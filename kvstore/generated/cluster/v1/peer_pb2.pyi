@@ -69,7 +69,7 @@ class Round(_message.Message):
     def __init__(self, sender_replica_id: _Optional[int] = ..., receiver_replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., introduction: _Optional[_Union[Introduction, _Mapping]] = ..., common: _Optional[_Union[CommonMessages, _Mapping]] = ..., traced: _Optional[_Iterable[_Union[TracedEntry, _Mapping]]] = ..., probes: _Optional[_Iterable[_Union[LinkProbe, _Mapping]]] = ...) -> None: ...
 
 class LinkProbe(_message.Message):
-    __slots__ = ("number", "sent_s", "echo_s", "sent_bytes_per_s", "received_bytes_per_s", "is_unfit", "figures", "padding", "is_retransmitting", "sync_ms")
+    __slots__ = ("number", "sent_s", "echo_s", "sent_bytes_per_s", "received_bytes_per_s", "is_unfit", "figures", "padding", "is_retransmitting", "sync_ms", "lag_ms", "millicores", "has_backlog")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     SENT_S_FIELD_NUMBER: _ClassVar[int]
     ECHO_S_FIELD_NUMBER: _ClassVar[int]
@@ -80,6 +80,9 @@ class LinkProbe(_message.Message):
     PADDING_FIELD_NUMBER: _ClassVar[int]
     IS_RETRANSMITTING_FIELD_NUMBER: _ClassVar[int]
     SYNC_MS_FIELD_NUMBER: _ClassVar[int]
+    LAG_MS_FIELD_NUMBER: _ClassVar[int]
+    MILLICORES_FIELD_NUMBER: _ClassVar[int]
+    HAS_BACKLOG_FIELD_NUMBER: _ClassVar[int]
     number: int
     sent_s: float
     echo_s: float
@@ -90,7 +93,10 @@ class LinkProbe(_message.Message):
     padding: bytes
     is_retransmitting: bool
     sync_ms: int
-    def __init__(self, number: _Optional[int] = ..., sent_s: _Optional[float] = ..., echo_s: _Optional[float] = ..., sent_bytes_per_s: _Optional[int] = ..., received_bytes_per_s: _Optional[int] = ..., is_unfit: bool = ..., figures: _Optional[_Iterable[int]] = ..., padding: _Optional[bytes] = ..., is_retransmitting: bool = ..., sync_ms: _Optional[int] = ...) -> None: ...
+    lag_ms: int
+    millicores: int
+    has_backlog: bool
+    def __init__(self, number: _Optional[int] = ..., sent_s: _Optional[float] = ..., echo_s: _Optional[float] = ..., sent_bytes_per_s: _Optional[int] = ..., received_bytes_per_s: _Optional[int] = ..., is_unfit: bool = ..., figures: _Optional[_Iterable[int]] = ..., padding: _Optional[bytes] = ..., is_retransmitting: bool = ..., sync_ms: _Optional[int] = ..., lag_ms: _Optional[int] = ..., millicores: _Optional[int] = ..., has_backlog: bool = ...) -> None: ...
 
 class TracedEntry(_message.Message):
     __slots__ = ("group_id", "index", "term", "span")

@@ -54,6 +54,7 @@ class ProcessLoop:
         self.rate: Final = rate
         self.is_dead = False
         self.is_paused = False
+        self._pauses = 0
         self._origin_ns = kernel.now_ns
         self._start_s = start_s
         self._soon = kernel.schedule_now
@@ -67,11 +68,15 @@ class ProcessLoop:
     # Process control
 
     def pause(self) -> None:
-        """Suspends the process, like SIGSTOP."""
+        """Suspends the process, like SIGSTOP, until each such call has had its `resume`."""
+        self._pauses += 1
         self.is_paused = True
 
     def resume(self) -> None:
         """Resumes the process, starting with the callbacks that became due during the pause."""
+        self._pauses -= 1
+        if self._pauses:
+            return
         self.is_paused = False
         held, self._held = self._held, []
         for handle in held:

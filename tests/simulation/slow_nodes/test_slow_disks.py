@@ -4,10 +4,13 @@ tests/process/faults/test_slow_syncs.py has the table of slow disks under real p
 """
 
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 
+from kvstore.cli.admin.leader_waits import describe_unsettled
 from kvstore.cli.admin.status_summary import problems
+from tests.simulation.slow_nodes.trial import keys_of, write_in_turn
 from tests.simulation.survival.operator import an_operator
 from tests.simulation.survival.test_ok_to_stop import LAYOUTS, SEEDS, ask_at_random, write_steadily
 
@@ -84,12 +87,49 @@ def test_occasional_stalls_of_half_a_second_move_no_leader():
 
 
 def test_a_process_that_is_short_of_cpu_time_does_not_blame_its_disk():
-    with a_busy_cluster() as operator, nothing_moves(operator):
+    with a_busy_cluster() as operator:
         for _ in range(60):
             operator.site.machines[2].pause()
             operator.site.wait(0.25)
             operator.site.machines[2].resume()
             operator.site.wait(0.001)
+        assert not [each for each in problems(operator.status()) if "disk" in each]
+
+
+def test_two_slow_disks_do_not_clear_each_other_while_the_cluster_is_idle():
+    with a_busy_cluster("abcde", partitions=16) as operator:
+        slow_down(operator, 0, 0, 0, 400, 400)
+        operator.site.wait(15)
+        operator.writes.cancel()
+        operator.site.wait(45)
+        slow = [node.node_id for node in operator.status().nodes if node.unfit_reason]
+        assert slow == ["n4", "n5"]
+
+
+@pytest.mark.parametrize("sync_ms", [1000, 2600])
+def test_no_leader_moves_if_the_election_would_need_the_slow_disk(sync_ms):
+    with a_busy_cluster() as operator:
+        operator.site.stop(operator.site.machines[1])
+        operator.site.wait(3)
+        operator.admin.run(operator.kv.gather_leaders("n3"))
+        before = terms(operator)
+        slow_down(operator, 0, 0, sync_ms)
+        operator.site.wait(20)
+        assert (bool(operator.status().nodes[2].unfit_reason), terms(operator)) == (True, before)
+
+
+def test_a_gather_that_waits_for_slow_disks_says_so():
+    with a_busy_cluster() as operator:
+        slow_down(operator, 350, 350, 350)
+        for key in keys_of(4):
+            writer = operator.site.program()
+            writer.start(write_in_turn(writer.kv, [key], pause_s=0))
+        operator.site.wait(3)
+        placement = operator.admin.run(operator.kv.gather_leaders("n2"))
+        status = operator.status()  # a simulated log write is timed without its delay
+        nodes = tuple(replace(node, log_write_ms_max=350) for node in status.nodes)
+        message = describe_unsettled(placement, replace(status, nodes=nodes))
+        assert "leaders have not moved yet: a sync of n2 took 350 ms" in message
 
 
 def test_an_idle_disk_that_hangs_is_found_by_the_question():

@@ -1,4 +1,4 @@
-"""Detects a stuck disk by timing log writes in ticks. fitness.py says how a leader reacts.
+"""Detects a stuck disk by timing log writes in ticks. handover.py says how a leader reacts.
 
 ```
             a write takes stuck_ticks            the write ends

@@ -1,22 +1,16 @@
-"""Decides whether a node is fit to lead, and how an unfit node gives up its leaderships.
+"""Detects a node whose links (../links.py) are much worse than those between its peers.
 
-A node is unfit if its disk is full, stuck (disk_watch.py) or slow (slow_disk.py), or if its links
-(links.py) are bad.
-
-Links are bad only by comparison: in a group, another voter must reach a majority over links that
-are much better. So a cluster that is distant, lossy or overloaded as a whole has no unfit node.
-Between zones, the usual round trip is no fault either, however long; only added delay is.
-
-An unfit node still votes, and leads if no other node can.
+In a group, another voter must reach a majority over links that are much better. So a cluster that
+is distant, lossy or overloaded as a whole has no unfit node. Between zones, the usual round trip is
+no fault either, however long; only added delay is.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
-from kvstore.cluster.disk_watch import DiskTimeout
+from kvstore.cluster.fitness.verdict import SlowVerdict
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.links import BULK_BYTES_PER_S, LinkFigures, LinkMeter
 from kvstore.cluster.partition.map import ClusterMap
@@ -29,23 +23,21 @@ _BUSIER_FACTOR: Final = 1.5
 _CONFIRM_PERIODS: Final = 4
 """How long a node's links must be bad. The peers' figures are older than its own, so a change of
 all links at first looks like a change of this node's."""
-RECOVERY_PERIODS: Final = 50
-"""How long a node's links, or its slow disk, must be good before the node leads again."""
-TRANSFERS_MAX: Final = 2
-"""After this many failed transfers, a leader with bad links steps down."""
 
 
 class LinkWatch:
-    """Finds this node unfit while its links are bad in at least half of its groups, and for
-    RECOVERY_PERIODS afterwards."""
+    """Finds this node slow if its links are bad in at least half of its groups."""
 
     def __init__(self, meter: LinkMeter) -> None:
         self._meter = meter
-        self._good_periods = 0
-        self._bad_periods = 0
-        self.is_unfit = False
+        self._verdict = SlowVerdict(_CONFIRM_PERIODS, _CONFIRM_PERIODS)
         self.slow_peers: set[ReplicaId] = set()
         """The peers whose distance makes this node unfit, or has grown far beyond the others'."""
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether this node's links count as bad."""
+        return self._verdict.is_slow
 
     def review(self, groups: Mapping[frozenset[ReplicaId], int], cluster_map: ClusterMap) -> None:
         """Judges the links, once per period.
@@ -61,11 +53,7 @@ class LinkWatch:
             stalling = self._worse(others, lambda link: link.stalled_s, STALLED_PERIODS_MIN)
             is_slow = not is_gathered and self._review_delay(others, cluster_map)
             affected += count if is_slow or self._depends_on(stalling, others) else 0
-        is_bad = affected > 0 and 2 * affected >= sum(groups.values())
-        self._bad_periods = self._bad_periods + 1 if is_bad else 0
-        is_confirmed = self._bad_periods >= _CONFIRM_PERIODS
-        self._good_periods = 0 if is_confirmed else self._good_periods + 1
-        self.is_unfit = is_confirmed or (self.is_unfit and self._good_periods < RECOVERY_PERIODS)
+        self._verdict.record(is_bad=affected > 0 and 2 * affected >= sum(groups.values()))
 
     def _review_delay(self, others: Sequence[ReplicaId], cluster_map: ClusterMap) -> bool:
         """Adds to `slow_peers`, and returns whether this node needs a slow link for a majority."""
@@ -78,7 +66,7 @@ class LinkWatch:
             has_grown = meter.added_delay_s(peer) > _ROUND_TRIP_PERIODS_MIN * meter.period_s
             if is_needed and (has_grown or not _are_in_different_zones(cluster_map, me, peer)):
                 is_slow = True
-                if self.is_unfit:
+                if self.is_slow:
                     self.slow_peers.add(peer)
             elif has_grown and not self._is_busiest(peer, [me, *others]):
                 self.slow_peers.add(peer)
@@ -109,9 +97,10 @@ class LinkWatch:
             if len(reached) >= needed and meter.last_probe(rival) is not None:
                 costs = [self._cost(rival, peer, cost) for peer in reached]
                 rivals.append(sorted(costs)[needed - 1])
-        if not rivals:
+        if not rivals and not self.is_slow:
             return []
-        limit = max(_WORSE_FACTOR * min(rivals), min(rivals) + periods_min * meter.period_s)
+        best = min(rivals, default=0.0)  # the loss of a rival does not clear this node
+        limit = max(_WORSE_FACTOR * best, best + periods_min * meter.period_s)
         return [peer for peer in others if self._cost(me, peer, cost) > limit]
 
     def _depends_on(self, bad: Collection[ReplicaId], others: Sequence[ReplicaId]) -> bool:
@@ -138,47 +127,3 @@ def _is_gathered_on(cluster_map: ClusterMap, me: ReplicaId) -> bool:
         return me in cluster_map.replicas_named(cluster_map.gathered_on)
     held = [cluster_map.partitions[partition] for partition in cluster_map.partitions_of(me)]
     return bool(held) and all(info.preferred_leader == me or info.is_moving for info in held)
-
-
-@dataclass(frozen=True, slots=True)
-class TransferLeadership:
-    """The decision to transfer leadership to replica `to`."""
-
-    to: ReplicaId
-
-
-@dataclass(frozen=True, slots=True)
-class StepDown:
-    """The decision to step down without waiting for a successor."""
-
-
-def plan_step_down(
-    timeout: DiskTimeout,
-    *,
-    writing_ticks: int,
-    successors: Sequence[ReplicaId],
-    attempt: int,
-    others_can_elect: bool,
-    has_bad_links: bool = False,
-    has_fit_voter: bool = True,
-) -> TransferLeadership | StepDown | None:
-    """Decides how an unfit leader gives up leadership; None means not yet.
-
-    `writing_ticks` is the age of the leader's current log write. `successors` are the voters that
-    are nearly caught up, recently active and fit to lead; each `attempt`, counted from 0, picks the
-    next of them, since a transfer may fail. Over bad links, every transfer may expire, so the
-    leader then steps down, provided that another voter is fit, however far behind.
-
-    `others_can_elect` says whether the other voters are believed to form a majority that can
-    persist its votes. Without one, a stuck disk lets no other node be elected, and stepping down
-    would only stop reads, which need no disk. Any other leader would also depend on the bad links.
-    """
-    if (has_bad_links or writing_ticks >= timeout.stuck_ticks) and not others_can_elect:
-        return None
-    if writing_ticks >= timeout.step_down_ticks:
-        return StepDown()
-    if has_bad_links and has_fit_voter and attempt >= TRANSFERS_MAX:
-        return StepDown()
-    if successors:
-        return TransferLeadership(successors[attempt % len(successors)])
-    return None

@@ -1,12 +1,10 @@
 """Detects a disk whose syncs are much slower than those of the node's peers.
 
-A leader commits only what its own disk has, so a slow disk should not lead (fitness.py). If all
-disks are equally slow, moving leaders gains nothing, and no disk counts as slow.
+A leader commits only what its own disk has, so a slow disk should not lead. If all disks are
+equally slow, moving leaders gains nothing, and no disk counts as slow.
 
-Log writes are timed in ticks. A process that is short of CPU time skips ticks, so a busy host does
-not look like a slow disk. Nodes tell each other their sync times in link probes (links.py). A
-*period* is the minimum election timeout. Only periods with a write count, so an idle disk keeps its
-verdict.
+Log writes are timed in ticks, which a paused process skips. Nodes tell each other their sync times
+in link probes (../links.py). Only periods with a write count, so an idle disk keeps its verdict.
 """
 
 from __future__ import annotations
@@ -16,13 +14,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.cluster.fitness import RECOVERY_PERIODS
+from kvstore.cluster.fitness.verdict import SlowVerdict
 
 SYNC_S_MAX: Final = 0.1
 """A disk that syncs within this time is never slow."""
 _BYTES_PER_S: Final = 32 << 20
 """Large writes, as of a node that catches up, get additional time at this rate."""
-_SLOWER_FACTOR: Final = 3
+_CPU_WAITS_PER_WRITE: Final = 8
+"""A write passes between two threads several times, and may wait for the CPU each time."""
+SLOWER_FACTOR: Final = 3
 _JUDGED_PERIODS: Final = 8
 _SLOW_PERIODS_MIN: Final = 6
 _REPORTED_PERIODS: Final = 5
@@ -49,15 +49,14 @@ class SlowDiskWatch:
         self._written_bytes = 0
         self._writing_s = 0.0
         self._periods: deque[_Period] = deque([_Period()], maxlen=_REPORTED_PERIODS)
-        self._were_slow: deque[bool] = deque(maxlen=_JUDGED_PERIODS)
-        self._recovery_periods = 0
+        self._verdict = SlowVerdict(_SLOW_PERIODS_MIN, _JUDGED_PERIODS)
         self.slow_sync_s = 0.0
         """The mean time of a write in the last slow period."""
 
     @property
     def is_slow(self) -> bool:
-        """Whether the disk was slow within its last RECOVERY_PERIODS periods with writes."""
-        return self._recovery_periods > 0
+        """Whether the disk counts as slow."""
+        return self._verdict.is_slow
 
     @property
     def sync_s(self) -> float | None:
@@ -79,20 +78,24 @@ class SlowDiskWatch:
         if is_writing:
             self._writing_s += self._tick_s
 
-    def review(self, peers_sync_s: Sequence[float]) -> None:
-        """Ends a period, given `sync_s` of each peer that runs and has written lately."""
+    def review(self, peers_sync_s: Sequence[float | None], cpu_wait_s: float = 0.0) -> None:
+        """Ends a period, given `sync_s` of each live peer.
+
+        `cpu_wait_s` is how long this node's ticks have lately waited for the CPU.
+        """
         period = self._periods[-1]
         self._periods.append(_Period())
         if not period.writes:
             return
+        # Only slow nodes write while the cluster is idle, and must not clear each other.
+        known = [each or 0.0 for each in peers_sync_s if each is not None or self.is_slow]
         sync_s = period.total_s / period.writes
-        is_slow = sync_s > SYNC_S_MAX + period.total_bytes / period.writes / _BYTES_PER_S
-        if peers_sync_s:
-            is_slow &= sync_s > _SLOWER_FACTOR * sorted(peers_sync_s)[len(peers_sync_s) // 2]
-        elif is_slow:
-            return  # the other disks may be just as slow
-        self._were_slow.append(is_slow)
-        if is_slow and sum(self._were_slow) >= _SLOW_PERIODS_MIN:
-            self._recovery_periods, self.slow_sync_s = RECOVERY_PERIODS, sync_s
-        elif self._recovery_periods:
-            self._recovery_periods -= 1
+        sync_s_max = SYNC_S_MAX + period.total_bytes / period.writes / _BYTES_PER_S
+        is_bad = sync_s > sync_s_max
+        if known:
+            is_bad &= sync_s > SLOWER_FACTOR * sorted(known)[len(known) // 2]
+        if is_bad and (not known or sync_s <= sync_s_max + _CPU_WAITS_PER_WRITE * cpu_wait_s):
+            return  # the other disks may be just as slow, or the CPU is to blame
+        if is_bad:
+            self.slow_sync_s = sync_s
+        self._verdict.record(is_bad=is_bad)

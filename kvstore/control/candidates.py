@@ -1,0 +1,85 @@
+"""Finds the voters that could take over a group from its leader, and that could elect one."""
+
+from __future__ import annotations
+
+from kvstore.cluster.fitness.slow_disk import SLOWER_FACTOR
+from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, replica_of
+from kvstore.cluster.partition.placement import TransferCandidates
+from kvstore.cluster.raft.quorum import is_majority
+from kvstore.replica.host import Host
+from kvstore.replica.replica import Replica
+
+
+def transfer_candidates(host: Host, replica: Replica) -> TransferCandidates:
+    """Returns the voters that could take over from the leader `replica`, each with its lag.
+
+    These are the fit voters. Without any, they are the voters that are at least willing to lead.
+    """
+    return TransferCandidates(_fit_lags(host, replica) or _willing_lags(host, replica))
+
+
+def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
+    """Returns the voters that may take over from the leader `replica` if it could also stay.
+
+    There are none unless the fit voters are a majority. Otherwise the election would wait for a
+    slow voter while nobody serves reads, and every later write would wait for that voter too.
+    """
+    lags, me = _fit_lags(host, replica), host.links.me
+    is_fit = host.contacts.is_fit_to_lead(me) and can_vote_in_time(host, me)
+    has_majority = is_majority(
+        replica.core.configuration,
+        lambda voter: is_fit if voter == replica.me else replica_of(voter) in lags,
+    )
+    return TransferCandidates(lags if has_majority else {})
+
+
+def can_vote_in_time(host: Host, node: ReplicaId) -> bool:
+    """Returns whether `node` can finish a sync and persist its vote before a transfer times out.
+
+    Afterwards a new leader would lack entries, and depose the old one without winning.
+    """
+    return 2 * _sync_s(host, node) <= host.links.period_s
+
+
+def has_backlog(host: Host, group: GroupId, peer: ReplicaId, match: int) -> bool:
+    """Returns whether `peer`, which has stored the log of `group` up to `match`, is seconds late in
+    storing or in applying entries. A node applies those of the meta group before all others."""
+    probe = host.links.last_probe(peer)
+    applies_late = probe is not None and probe.has_backlog and group != META_GROUP
+    return applies_late or host.commit_history.is_backlog(group, match)
+
+
+def _willing_lags(host: Host, replica: Replica) -> dict[ReplicaId, int]:
+    """Returns the lag of each other voter that is heard from, and does not call itself unfit."""
+    core = replica.core
+    lags = {
+        replica_of(peer.replica): core.last_index - peer.match
+        for peer in core.status().peers
+        if peer.replica in core.configuration.voters
+    }
+    return {
+        peer: lag
+        for peer, lag in lags.items()
+        if host.contacts.is_fit_to_lead(peer)
+        and host.links.can_take_over(peer)
+        and host.admission.silence_ticks(peer) < host.config.election_ticks_min
+    }
+
+
+def _fit_lags(host: Host, replica: Replica) -> dict[ReplicaId, int]:
+    """Narrows `_willing_lags` by what this node sees before the voters have confirmed it."""
+    own_sync_s, last = _sync_s(host, host.links.me), replica.core.last_index
+    return {
+        peer: lag
+        for peer, lag in _willing_lags(host, replica).items()
+        if (can_vote_in_time(host, peer) or SLOWER_FACTOR * _sync_s(host, peer) < own_sync_s)
+        and not has_backlog(host, replica.group, peer, last - lag)
+    }
+
+
+def _sync_s(host: Host, node: ReplicaId) -> float:
+    """Returns how long the log writes of `node` have lately taken; 0 if that is unknown."""
+    if node == host.links.me:
+        return host.links.sync_s or 0.0
+    probe = host.links.last_probe(node)
+    return 0.0 if probe is None else probe.sync_s or 0.0
