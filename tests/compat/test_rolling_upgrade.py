@@ -49,6 +49,7 @@ from tests.process.test_traces import Collector
 from tests.support.agreement import wait_until_all_vote
 from tests.support.moving import move, new_addresses
 from tests.support.registers import Workload
+from tests.support.slow_cpu import steady_load, throttled, until_handed_over
 
 RELEASED = os.environ.get("KVSTORE_RELEASED_PYTHON", "")
 """The interpreter of an environment in which the release is installed."""
@@ -348,6 +349,25 @@ async def test_nodes_of_the_release_ignore_trace_context(
         for node in cluster.node_ids:
             assert "not known here" not in cluster.logs(node)
         await asyncio.to_thread(cluster.down)  # while the collector still listens
+
+
+async def test_a_node_of_the_release_returns_no_leader_to_a_node_that_is_short_of_cpu(
+    released_cluster: LocalCluster,
+) -> None:
+    cluster = released_cluster
+    for node in ("n1", "n2"):
+        await asyncio.to_thread(cluster.stop, node)
+        await asyncio.to_thread(cluster.start, node)
+    async with AsyncClient(cluster.endpoints, timeout_s=30) as kv, steady_load(cluster.endpoints):
+        assert not (await kv.spread_leaders()).unsettled
+        with throttled(cluster, "n1"):
+            await until_handed_over(kv, "n1")
+            await asyncio.sleep(2)  # the last transfers end
+            before = [each.term for each in (await kv.status()).partitions]
+            await asyncio.sleep(6)  # five rounds of balancing
+            after = [each.term for each in (await kv.status()).partitions]
+    # A busy host may cause an election, but a leader that is passed around has a term per round.
+    assert all(new - old <= 2 for old, new in zip(before, after, strict=True) if old and new)
 
 
 async def test_clients_of_the_release_find_nodes_that_change_their_addresses(
