@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from kvstore import KVStoreError, Unauthenticated, Unavailable
@@ -17,6 +18,9 @@ _PAUSE_S: Final = 1.0
 
 class Readiness:
     """The gateway is ready if it has read from half of the partitions within OUTAGE_S.
+
+    One partition that is down must not make all gateways unready. So with only one partition, it is
+    enough to reach the majority of the nodes.
 
     On a cluster with users, the gateway has no login with which to read. It is then ready if most
     endpoints report that their partitions have leaders, or if a node refuses an anonymous login:
@@ -63,6 +67,18 @@ class Readiness:
 
 
 async def _read_partitions(login: Login) -> None:
-    reads = partition_probes(login)
-    if not await succeed(reads, math.ceil(len(reads) / 2)):
+    probes = partition_probes(login)
+    needed = math.ceil(len(probes) / 2)
+    if login.partitions == 1:
+        probes.append(_reaches_majority(login))
+    if not await succeed(probes, needed):
         raise Unavailable("the cluster does not answer: most partitions cannot be read")
+
+
+async def _reaches_majority(login: Login) -> bool:
+    """Returns once the leader of the meta group responds. A prompt read spares the question."""
+    while True:
+        await asyncio.sleep(_PAUSE_S)
+        with suppress(Unavailable):
+            if (await login.client.status(timeout_s=OUTAGE_S)).shape is not None:
+                return True

@@ -25,7 +25,8 @@ PARTITIONS = 8
 class Cluster:
     """A cluster and its client. The map is always available, as at a node that is cut off."""
 
-    def __init__(self, *, has_users: bool = False) -> None:
+    def __init__(self, *, has_users: bool = False, partitions: int = PARTITIONS) -> None:
+        self.partitions = partitions
         self.has_users = has_users
         self.down: set[int] = set()
         self.is_cut_off = False
@@ -44,12 +45,16 @@ class Cluster:
             self.refusals += 1
             raise Unauthenticated("no token")
         settings = SimpleNamespace(key_bytes_max=20, value_bytes_max=1)
-        return SimpleNamespace(cluster_id="a", partitions=range(PARTITIONS), settings=settings)
+        return SimpleNamespace(cluster_id="a", partitions=range(self.partitions), settings=settings)
+
+    async def status(self, **_options: object) -> SimpleNamespace:
+        await asyncio.sleep(1)
+        return SimpleNamespace(shape=None if self.is_cut_off else "from the meta group's leader")
 
     async def exists(self, key: bytes, timeout_s: float) -> bool:
         self.keys.append(key)
         for _ in range(int(timeout_s * 10)):
-            if not self.is_cut_off and partition_for(key, PARTITIONS) not in self.down:
+            if not self.is_cut_off and partition_for(key, self.partitions) not in self.down:
                 return await asyncio.sleep(self.read_s, False)
             await asyncio.sleep(0.1)
         raise DeadlineExceeded("no leader")
@@ -82,10 +87,14 @@ async def stays_ready(readiness: Readiness, seconds: int) -> bool:
     return True
 
 
+@pytest.mark.parametrize("partitions", [1, 2, PARTITIONS])
 @pytest.mark.parametrize("has_users", [False, True])
-def test_only_a_lasting_loss_of_the_majority_makes_a_gateway_unready(has_users: bool) -> None:
+def test_only_a_lasting_loss_of_the_majority_makes_a_gateway_unready(
+    has_users: bool, partitions: int
+) -> None:
     async def check() -> None:
-        async with checking(cluster := Cluster(has_users=has_users)) as readiness:
+        cluster = Cluster(has_users=has_users, partitions=partitions)
+        async with checking(cluster) as readiness:
             assert await stays_ready(readiness, 30)
             assert cluster.refusals == 0
             cluster.is_cut_off = True  # a failover
