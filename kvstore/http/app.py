@@ -72,7 +72,7 @@ class Application:
             if exchange.path == WATCH_PATH:
                 await end_watch(exchange, response)
             else:
-                await exchange.respond(response)
+                await exchange.respond(response, partial(self._response, exchange))
                 self.durations.observe(time.monotonic() - began_s)
         except ClientDisconnect:
             pass
@@ -81,7 +81,7 @@ class Application:
             if exchange.status:
                 self.statuses[exchange.status] += 1
 
-    async def _response(self, exchange: Exchange, *, is_over_limit: bool) -> Response:
+    async def _response(self, exchange: Exchange, *, is_over_limit: bool = False) -> Response:
         try:
             self._check_origin(exchange)
             if is_over_limit:

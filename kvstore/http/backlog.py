@@ -33,7 +33,7 @@ class Backlogs:
         """Returns the one copy of `change`, and records that one more backlog holds it."""
         change = self._changes.setdefault(change, change)
         if id(change) not in self._references:
-            self.size_bytes += _size(change)
+            self.size_bytes += size_of(change)
         self._references[id(change)] += 1
         self.size_bytes += _REFERENCE_BYTES
         return change
@@ -44,7 +44,7 @@ class Backlogs:
         self._references[id(change)] -= 1
         if not self._references[id(change)]:
             del self._references[id(change)], self._changes[change]
-            self.size_bytes -= _size(change)
+            self.size_bytes -= size_of(change)
 
     def enforce_limit(self) -> None:
         """Drops the backlogs with the oldest changes until the others fit."""
@@ -80,7 +80,7 @@ class Backlog:
         changes, size = [], 0
         for _, change in self._changes:
             changes.append(change)
-            if (size := size + _size(change)) >= SMALL_BYTES:
+            if (size := size + size_of(change)) >= SMALL_BYTES:
                 break
         return changes
 
@@ -96,5 +96,6 @@ class Backlog:
         self.remove(len(self._changes))
 
 
-def _size(change: Change[bytes]) -> int:
+def size_of(change: Change[bytes]) -> int:
+    """Returns the memory that `change` takes."""
     return CHANGE_OVERHEAD_BYTES + len(change.key) + len(change.value or b"")

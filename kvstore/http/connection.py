@@ -16,6 +16,7 @@ from uvicorn.server import ServerState
 
 from kvstore.http import limits
 from kvstore.http.app import OVER_LIMIT
+from kvstore.http.exchange import TRANSPORT
 from kvstore.http.responses import Refusal, problem_response
 from kvstore.http.watch import WATCH_PATH
 
@@ -52,6 +53,7 @@ class Connection(HttpToolsProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Keeps the send buffers small, so that they show whether the client is reading."""
         super().connection_made(transport)
+        self.app_state[TRANSPORT] = transport
         if len(self.connections) > self._connections_max:
             self.app_state[OVER_LIMIT] = True
         transport.set_write_buffer_limits(limits.SMALL_BYTES)

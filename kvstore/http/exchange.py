@@ -4,22 +4,34 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from kvstore import InvalidArgument
-from kvstore.http.capacity import Capacity
-from kvstore.http.limits import PIECE_BYTES, SMALL_BYTES, WAITING_UPLOADS_MAX
+from kvstore.http.capacity import Capacity, Quota
+from kvstore.http.limits import (
+    CONTENDED_TIMEOUT_S,
+    PIECE_BYTES,
+    READER_TIMEOUT_S,
+    SMALL_BYTES,
+    WAITING_UPLOADS_MAX,
+)
 from kvstore.http.responses import NO_CACHE, Refusal
 
+Read = Callable[[], Awaitable[Response]]
+
+TRANSPORT: Final = "transport"
+"""The name of the connection's transport in the ASGI state."""
 _STRAY_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _DISCARD_S: Final = 1.0
+_RETRY_S: Final = 0.1
 
 
 class Exchange:
@@ -45,6 +57,7 @@ class Exchange:
         self._scope, self._receive, self._send = scope, receive, send
         self._has_unread_body = self.declared_bytes != 0
         self._held_bytes = 0
+        self._held_in: Quota | None = None
 
     def parameters(self, *known: str) -> dict[str, bytes]:
         """Returns the query's parameters. Raises InvalidArgument for unknown or repeated ones."""
@@ -102,25 +115,35 @@ class Exchange:
             pass
 
     async def _hold(self, size: int) -> None:
-        await self.capacity.bodies(size).acquire(size)
-        self._held_bytes = size
+        await (quota := self.capacity.bodies(size)).acquire(size)
+        self._held_in, self._held_bytes = quota, size
 
     def _try_hold(self, size: int) -> bool:
         """Holds `size` bytes if that needs no waiting. Otherwise holds none, and returns False."""
         if size <= max(SMALL_BYTES, self._held_bytes):
             return True
         self.release()
-        if self.capacity.bodies(size).try_acquire(size):
-            self._held_bytes = size
-        return self._held_bytes == size
+        return self._try_move_to(self.capacity.bodies(size), size)
+
+    def _try_move_to(self, quota: Quota, size: int) -> bool:
+        """Holds `size` of `quota` instead of the present memory, if that needs no waiting."""
+        if not quota.try_acquire(size):
+            return False
+        self.release()
+        self._held_in, self._held_bytes = quota, size
+        return True
+
+    def try_set_aside(self, size: int) -> bool:
+        """Counts `size` bytes as the unsent data of a slow reader, if there is room for them."""
+        return self._try_move_to(self.capacity.set_aside, size)
 
     def release(self) -> None:
         """Releases the memory that this request holds."""
-        if self._held_bytes:
-            self.capacity.bodies(self._held_bytes).release(self._held_bytes)
-            self._held_bytes = 0
+        if self._held_in:
+            self._held_in.release(self._held_bytes)
+            self._held_in, self._held_bytes = None, 0
 
-    async def within_memory(self, read: Callable[[], Awaitable[Response]]) -> Response:
+    async def within_memory(self, read: Read) -> Response:
         """Returns the response of `read`. If memory is short, drops it, waits, and reads again."""
         while True:
             response = await read()
@@ -129,16 +152,59 @@ class Exchange:
             del response
             await self._hold(size + size // 4)  # the response may grow meanwhile
 
-    async def respond(self, response: Response) -> None:
-        """Sends a whole response."""
+    async def respond(self, response: Response, read_again: Read | None = None) -> None:
+        """Sends a whole response. For a slow reader, a GET may be repeated with `read_again`."""
         if self._has_unread_body:
             await self._discard_body(response)
         await self.begin(response.status_code, [NO_CACHE, *response.raw_headers])
         if len(response.body) <= SMALL_BYTES:
             await self.end(response.body)
-        else:
-            await self.write(response.body)
-            await self.end(b"")
+            return
+        is_repeatable = self.method == "GET" and self.declared_bytes == 0
+        for start in range(0, len(response.body), PIECE_BYTES):
+            while not await self._is_reading():
+                await self._make_way(response, read_again if is_repeatable else None)
+            await self.write(response.body[start : start + PIECE_BYTES])
+        response.body = b""
+        self.release()
+        await self.end(b"")
+
+    async def _is_reading(self) -> bool:
+        """Returns whether the client takes more of the response within a moment."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONTENDED_TIMEOUT_S):
+                await self._wait_for_reader()
+                return True
+        return False
+
+    async def _wait_for_reader(self) -> None:
+        await self._send({"type": "http.response.body", "more_body": True})
+
+    async def _make_way(self, response: Response, read_again: Read | None) -> None:
+        """If requests wait for the memory of `response`, sets the body aside. If there is no room
+        for that, drops the body until the client reads on."""
+        is_needed = self._held_in and self._held_in.waiting
+        if not is_needed or self.try_set_aside(len(response.body)):
+            return
+        if read_again and self._try_move_to(self.capacity.suspended, 1):
+            fingerprint, response.body = _fingerprint(response), b""
+            await self._wait_for_reader()
+            self.release()
+            response.body = await self._same_body(fingerprint, read_again)
+
+    async def _same_body(self, fingerprint: int, read_again: Read) -> bytes | memoryview:
+        """Reads the body again. If it has changed, cuts the response short."""
+        transport, end_s = self._scope["state"][TRANSPORT], time.monotonic() + READER_TIMEOUT_S
+        while not transport.is_closing() and time.monotonic() < end_s:
+            response = await read_again()
+            if _fingerprint(response) == fingerprint:
+                return response.body
+            if response.status_code != 503:
+                break
+            await asyncio.sleep(_RETRY_S)
+        transport.abort()
+        await self.wait_for_disconnect()
+        raise ClientDisconnect
 
     async def _discard_body(self, response: Response) -> None:
         """Lets the client finish sending: a reset connection would hide the response from it."""
@@ -164,6 +230,10 @@ class Exchange:
     async def end(self, data: bytes | memoryview) -> None:
         """Sends the last part of the response's body."""
         await self._send({"type": "http.response.body", "body": data})
+
+
+def _fingerprint(response: Response) -> int:
+    return hash((response.status_code, *response.raw_headers, response.body))
 
 
 def percent_decoded(text: bytes) -> bytes:

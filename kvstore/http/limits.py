@@ -22,6 +22,8 @@ SMALL_BYTES: Final = 16 << 10
 MEDIUM_BYTES: Final = 128 << 10
 MEDIUM_BODIES_BYTES_MAX: Final = 8 << 20
 LARGE_BODIES_BYTES_MAX: Final = 32 << 20
+SET_ASIDE_BYTES_MAX: Final = 32 << 20
+"""The unsent data of slow readers that have made way for waiting requests."""
 WAITING_UPLOADS_MAX: Final = 256
 """Each waiting upload holds the part of its body that arrived with its headers."""
 READS_MAX: Final = 32
@@ -47,5 +49,5 @@ IDLE_TIMEOUT_S: Final = 75
 CONTENDED_TIMEOUT_S: Final = 2.0
 """For a silent client while requests lack connections or memory, or the gateway stops.
 
-It never applies to a reader: TCP hides the progress of a slow reader for seconds at a time.
+A reader then only makes way: TCP hides the progress of a slow reader for seconds at a time.
 """

@@ -19,10 +19,10 @@ from starlette.responses import Response
 
 from kvstore import AsyncWatch, Change, ClientClosed, HistoryGone, ResourceExhausted, Unavailable
 from kvstore.codec.text import to_json
-from kvstore.http.backlog import CHANGE_OVERHEAD_BYTES, Backlog
+from kvstore.http.backlog import CHANGE_OVERHEAD_BYTES, Backlog, size_of
 from kvstore.http.capacity import Quota
 from kvstore.http.exchange import Exchange
-from kvstore.http.limits import LARGE_LOAD_BYTES, LARGE_LOAD_KEYS, SMALL_BYTES
+from kvstore.http.limits import CONTENDED_TIMEOUT_S, LARGE_LOAD_BYTES, LARGE_LOAD_KEYS, SMALL_BYTES
 from kvstore.http.listing import encode_item, partition_of_prefix
 from kvstore.http.logins import Login
 from kvstore.http.probes import partition_probes, succeed
@@ -90,28 +90,66 @@ class _EventStream:
     async def run(self) -> None:
         while True:
             with suppress(HistoryGone):
-                watch = self._login.client.snapshot_and_watch(prefix=self._prefix)
                 async with AsyncExitStack() as stack:
-                    await self._load(watch, stack)
-                    await self._follow(watch)
+                    await self._follow(await self._load(stack))
 
-    async def _load(self, watch: AsyncWatch[bytes], stack: AsyncExitStack) -> None:
-        """Opens `watch` on `stack`, and sends the present keys."""
-        async with await self._load_quota() or nullcontext():
-            stack.push_async_callback(watch.aclose)  # also if its start is cancelled
-            await stack.enter_async_context(watch)
+    async def _load(self, stack: AsyncExitStack) -> AsyncWatch[bytes]:
+        """Opens a watch on `stack`, sends the present keys, and returns the watch.
+
+        If the reader is slow while other watches wait, this watch closes and gives up its turn.
+        It resumes from its cursor once the reader has taken the changes in transit.
+        """
+        client, quota = self._login.client, await self._load_quota()
+        async with AsyncExitStack() as turn, AsyncExitStack() as sending:
+            await turn.enter_async_context(quota or nullcontext())
+            watch = await _opened(client.snapshot_and_watch(prefix=self._prefix), stack)
             await _begin(self._exchange)
             await self._exchange.write(_event(b"reset"))
-            sent_s = time.monotonic()
             while watch.is_in_snapshot:
-                if changes := await watch.take(wait_s=_LOAD_POLL_S):
-                    await self._send(changes)
-                elif time.monotonic() - sent_s < HEARTBEAT_S:
-                    continue
-                else:
-                    await self._send_heartbeat()
+                changes = await self._take_present(watch)
+                size, sent = sum(map(size_of, changes)), asyncio.create_task(self._send(changes))
+                sending.callback(sent.cancel)
+                del changes
+                if quota and await self._must_make_way(sent, size, quota):
+                    watch = client.watch(cursor=watch.cursor)  # takes no memory until it is opened
+                    await stack.aclose()
+                    await turn.aclose()
+                    await sent
+                    self._exchange.release()
+                    await self._wait_for_turn(quota, turn)
+                    await _opened(watch, stack)
+                await sent
+                sending.pop_all()
+        await self._exchange.write(_event(b"synced"))
+        return watch
+
+    async def _must_make_way(self, sent: asyncio.Task[None], size: int, quota: Quota) -> bool:
+        """Returns False once `sent` is done. Returns True if that takes long, others wait for
+        `quota`, and the `size` bytes in transit have been set aside."""
+        while not (await asyncio.wait([sent], timeout=CONTENDED_TIMEOUT_S))[0]:
+            if quota.waiting and self._exchange.try_set_aside(size):
+                return True
+        return False
+
+    async def _take_present(self, watch: AsyncWatch[bytes]) -> list[Change[bytes]]:
+        """Returns the next changes of the load; none at its end."""
+        sent_s = time.monotonic()
+        while watch.is_in_snapshot:
+            if changes := await watch.take(wait_s=_LOAD_POLL_S):
+                return changes
+            if time.monotonic() - sent_s >= HEARTBEAT_S:
+                await self._send_heartbeat()
                 sent_s = time.monotonic()
-            await self._exchange.write(_event(b"synced"))
+        return []
+
+    async def _wait_for_turn(self, quota: Quota, turn: AsyncExitStack) -> None:
+        """Waits without a timeout, because the reader would have to start over."""
+        while True:
+            with suppress(ResourceExhausted):
+                await quota.acquire(1, HEARTBEAT_S)
+                turn.callback(quota.release, 1)
+                return
+            await self._send_heartbeat()
 
     async def _load_quota(self) -> Quota | None:
         """Returns the quota that suits the size of the present keys; None if they are small."""
@@ -204,6 +242,11 @@ def _json_pieces(value: bytes) -> Iterator[bytes]:
     except UnicodeDecodeError:
         return chain([b'{"base64":"'], map(b64encode, pieces), [b'"}'])
     return chain([b'"'], (encode_json(text)[1:-1] for text in iterdecode(pieces, "utf-8")), [b'"'])
+
+
+async def _opened(watch: AsyncWatch[bytes], stack: AsyncExitStack) -> AsyncWatch[bytes]:
+    stack.push_async_callback(watch.aclose)  # also if its start is cancelled
+    return await stack.enter_async_context(watch)
 
 
 async def _begin(exchange: Exchange) -> None:

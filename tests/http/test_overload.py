@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import random
 import socket
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import islice
+from http.client import HTTPResponse, IncompleteRead
+from itertools import cycle, islice
 
 import pytest
 
 from benchmarks.support.procfs import peak_bytes
 from kvstore import Client, LocalCluster
-from kvstore.http.limits import CONTENDED_TIMEOUT_S, LARGE_BODIES_BYTES_MAX, LARGE_LOADS_MAX
+from kvstore.http.limits import (
+    CONTENDED_TIMEOUT_S,
+    LARGE_BODIES_BYTES_MAX,
+    LARGE_LOADS_MAX,
+    SET_ASIDE_BYTES_MAX,
+)
 from tests.http.support import Events, Gateway, Http, head, load, read_to_end, run_gateway
 from tests.support.linux import needs_proc
 from tests.support.waiting import block_until
@@ -111,6 +118,56 @@ def test_slow_clients_are_not_dropped_for_waiting_ones(gateway: Gateway, kv: Cli
             assert download.read() == LARGE
             assert [len(load(events)) for events in watches] == [2] * LARGE_LOADS_MAX
             assert gateway.metric("dropped_connections_total") == dropped
+
+
+def test_stalled_downloads_make_way_and_can_still_finish(gateway: Gateway, kv: Client) -> None:
+    kv.put("large/0", random.randbytes(MIB // 2 - 100).hex())
+    http, targets = gateway.http, ["/v1/kv/large/0", "/v1/kv?prefix=large/"]
+    bodies = [http("GET", each).body for each in targets]
+    pairs = (LARGE_BODIES_BYTES_MAX + SET_ASIDE_BYTES_MAX) // MIB // 2 + 4
+    with ExitStack() as stack:
+        responses = [stack.enter_context(http.open("GET", each)) for each in targets * pairs]
+        assert http.key("PUT", "new", LARGE).status == 204
+        assert all(each.read() == body for each, body in zip(responses, cycle(bodies)))
+
+
+def test_a_download_never_mixes_two_values(gateway: Gateway, kv: Client) -> None:
+    def rest(response: HTTPResponse) -> bytes | None:
+        with suppress(IncompleteRead, ConnectionError):
+            return response.read()
+        return None
+
+    kv.put("a", LARGE)
+    kept = (LARGE_BODIES_BYTES_MAX + SET_ASIDE_BYTES_MAX) // MIB
+    with ExitStack() as stack:
+        begun = [stack.enter_context(gateway.http.open("GET", "/v1/kv/a")) for _ in range(kept + 1)]
+        kv.put("a", b"y" * MIB)
+        bodies = [*map(rest, begun)]
+    assert set(bodies) == {LARGE, None}
+    assert bodies.count(LARGE) > SET_ASIDE_BYTES_MAX // MIB
+
+
+def test_stalled_watches_make_way_and_miss_no_change(gateway: Gateway, kv: Client) -> None:
+    expected = {f"large/{number}": "x" * 500_000 for number in range(8)}
+    kv.put_many(expected)
+    with ExitStack() as stack:
+        watches = [
+            stack.enter_context(gateway.http.watch("large/")) for _ in range(2 * LARGE_LOADS_MAX)
+        ]
+        kv.delete("large/0")
+        kv.put_many(changed := {"large/1": "early", "large/7": "late"})
+        del expected["large/0"]
+        for events in watches:
+            assert next(events)[0] == "reset"
+            mirror, names = {}, []
+            while mirror != expected | changed or "synced" not in names:
+                name, data = next(events)
+                names.append(name)
+                if name == "put":
+                    mirror[data["key"]] = data["value"]
+                elif name == "delete":
+                    del mirror[data["key"]]
+            assert "reset" not in names
 
 
 def test_a_crowd_of_small_watches_starts_without_a_refusal(node: LocalCluster, kv: Client) -> None:
