@@ -58,9 +58,9 @@ def run_chaos(args: Namespace, options: Options) -> int:
     kinds = select_fault_kinds(target, chosen)
     folder = _report_folder(args)
     print_message(f"seed {args.seed}; the report will be in {folder}")
-    if chosen is None and isinstance(target, LocalTarget):
-        for sentence in describe_skipped_kinds(target):
-            print_message(sentence)
+    omissions = describe_omissions(args, target, kinds)
+    for sentence in omissions:
+        print_message(sentence)
     plan = ChaosPlan(
         command=tuple(reproduce_command(args, names, kinds)),
         version=version("kvstore"),
@@ -75,13 +75,11 @@ def run_chaos(args: Namespace, options: Options) -> int:
         has_users=args.secure,
         has_redis=args.redis,
         fault_duration_s=args.fault_duration,
+        omissions=tuple(omissions),
     )
     outcome = _run(plan, target)
     print_message("judging the history")
     report, _ = judge_run(folder, JUDGE_S_MAX, None)
-    left_out = [kind.name for kind in chosen or () if kind.name not in report.summary.faults]
-    if left_out and not outcome.interrupted and outcome.trouble is None:
-        print_message(f"there was no time for {', '.join(left_out)}: give a longer --duration")
     _print_summary(plan, outcome, report, options.output)
     code = exit_code_of_verdict(report.judgement)
     has_failed = code in (ExitCode.NO, ExitCode.UNAVAILABLE)
@@ -132,6 +130,27 @@ def choose_target(args: Namespace, options: Options) -> ChaosTarget:
         tls=options.tls,
         token=options.login_token,
     )
+
+
+def describe_omissions(
+    args: Namespace, target: ChaosTarget, kinds: Sequence[type[Fault]]
+) -> list[str]:
+    """Returns sentences that name the default faults and the options that the run leaves out."""
+    sentences = describe_skipped_kinds(target) if args.faults is None else []
+    if not isinstance(target, LocalTarget):
+        typed = {word.partition("=")[0] for word in args.typed_words}
+        source = "the running cluster" if args.compose is None else "the compose file"
+        sentences += [
+            f"ignoring --{name}: {source} determines the number of {name}"
+            for name in ("nodes", "partitions")
+            if f"--{name}" in typed
+        ]
+    brief = [kind.name for kind in kinds if not kind.can_last]
+    if args.fault_duration is not None and not kinds:
+        sentences.append("ignoring --fault-duration: the run injects no faults")
+    elif args.fault_duration is not None and brief:
+        sentences.append(f"ignoring --fault-duration for {', '.join(brief)}, which cannot last")
+    return sentences
 
 
 def reproduce_command(
@@ -276,6 +295,7 @@ def _print_summary(
     recoveries = recoveries_of(report.events.faults)
     for title, lines in (
         ("What was done", _describe_run(outcome, report)),
+        ("What was not done", report.events.omissions),
         (
             "How long writes waited for the slowest partition",
             [*map(_describe_recovery, recoveries)],
@@ -295,6 +315,7 @@ def _describe_run(outcome: ChaosOutcome, report: ReportData) -> list[str]:
     run, summary = report.run, report.summary
     lines = [
         f"nodes: {len(run.nodes)}, clients: {run.clients}, under load for {summary.load_s} s",
+        f"node versions: {report.events.describe_versions()}",
         f"operations: {report.judgement.operations} ({summary.done} succeeded, {summary.refused}"
         f" failed without effect, {summary.unknown} with unknown outcome)",
     ]
@@ -314,7 +335,7 @@ def _describe_run(outcome: ChaosOutcome, report: ReportData) -> list[str]:
     if outcome.permissions_checked:
         lines.append(f"permissions checked: {outcome.permissions_checked} times")
     if outcome.needless_elections:
-        lines.append(f"elections while no fault was on: {outcome.needless_elections}")
+        lines.append(f"elections outside the faults of this run: {outcome.needless_elections}")
     return lines
 
 
@@ -351,6 +372,8 @@ def _summary_record(
         "election_timeout_ms": report.run.election_timeout_ms,
         **as_record(outcome),
         "read_back": report.run.read_back,
+        "node_versions": report.events.versions,
+        "omitted": report.events.omissions,
         "writes_checked": report.writes_checked,
         "report": str(plan.folder),
         "command": plan.command,

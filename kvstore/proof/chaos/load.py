@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import cast
+from typing import Final, cast
 
 from kvstore.client import AsyncClient, Client
 from kvstore.client.transport.channel import OpenChannel
@@ -62,6 +63,8 @@ class ChaosLoad:
         self._timeout_s = timeout_s
         self._tls = tls
         self._token_of = token_of
+        self.unused_workloads: Final = {each.name for each in workloads}
+        """The names of the workloads that no client has drawn yet."""
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -114,7 +117,7 @@ class ChaosLoad:
                 numbered = enumerate(dict.fromkeys(self._workloads), self._clients + 1)
                 await asyncio.gather(
                     *(
-                        _read_all(
+                        self._read_all(
                             workload, WorkloadSession(number, client, self._recorder, self.client)
                         )
                         for number, workload in numbered
@@ -123,6 +126,19 @@ class ChaosLoad:
         except (TimeoutError, KVStoreError):
             return False
         return True
+
+    async def _read_all(self, workload: Workload, session: WorkloadSession) -> None:
+        for key in workload.all_objects():
+            with self._recording_violation():
+                await workload.read_back(session, key)
+
+    @contextmanager
+    def _recording_violation(self) -> Iterator[None]:
+        """Records a Violation that the block raises as an event of the run, which goes on."""
+        try:
+            yield
+        except Violation as found:
+            self._recorder.event("violation", promise=found.invariant, detail=found.detail)
 
     async def delete(self, prefix: bytes) -> None:
         """Deletes this run's keys, which have `prefix`. Raises KVStoreError."""
@@ -151,12 +167,11 @@ class ChaosLoad:
         """Performs steps of random `workloads`, `pause_s` apart on average."""
         random = Random(f"chaos {self._seed} client {session.number}")
         while not self._stopping.is_set():
-            try:
-                await random.choice(workloads).step(session, random)
-            except Violation as found:
-                self._recorder.event("violation", promise=found.invariant, detail=found.detail)
-            except KVStoreError:
-                pass  # Already recorded in the history.
+            workload = random.choice(workloads)
+            self.unused_workloads.discard(workload.name)
+            # An error is already recorded in the history.
+            with self._recording_violation(), suppress(KVStoreError):
+                await workload.step(session, random)
             if pause_s:
                 await self._pause(random.expovariate(1 / pause_s))
 
@@ -167,8 +182,3 @@ class ChaosLoad:
                 await self._stopping.wait()
         except TimeoutError:
             return
-
-
-async def _read_all(workload: Workload, session: WorkloadSession) -> None:
-    for key in workload.all_objects():
-        await workload.read_back(session, key)

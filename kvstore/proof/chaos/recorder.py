@@ -1,6 +1,7 @@
 """Records a run as it happens: operations in history.jsonl, everything else in events.jsonl.
 
-Both files grow line by line, so only operations in flight take memory.
+Both files grow line by line, so only operations in flight and the last writes of keys with a TTL
+take memory.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from typing import Final
 from kvstore.errors import PermissionDenied, Unauthenticated
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.workloads.early_expiry import PROMISE as NO_EARLY_EXPIRY
+from kvstore.proof.workloads.early_expiry import EarlyExpiryChecker
 from kvstore.proof.workloads.probe_users import INVARIANT as PERMISSIONS
 from kvstore.proof.workloads.session import OperationJournal, RecordedResult
 
@@ -33,6 +36,7 @@ class ChaosRecorder(OperationJournal):
         """The number of operations, by outcome."""
         self.errors: Final[Counter[str]] = Counter()
         """The number of exceptions that operations raised, by class name."""
+        self.expiries: Final = EarlyExpiryChecker()
         self._recorded_errors: Counter[str] = Counter()
         self._errors_recorded_ns = self.now_ns()
 
@@ -44,10 +48,11 @@ class ChaosRecorder(OperationJournal):
     def begin(self, operation: Operation, ttl_s: float | None) -> None:
         """Records the future expiry of the key, if the starting `operation` sets a TTL.
 
-        The history shows the expiry as a delete of unknown outcome. Clocks may jump, so the key may
-        expire at any time from now on.
+        The history shows the expiry as a delete of unknown outcome, which may take effect at any
+        time from now on. `expiries` checks that the key does not expire early.
         """
         if ttl_s is not None:
+            self.expiries.begin_write(operation, ttl_s)
             end = Operation(
                 operation.client,
                 OpKind.DELETE,
@@ -61,7 +66,7 @@ class ChaosRecorder(OperationJournal):
         """Counts a completed operation and writes it to the history.
 
         `error` is the class name of its exception, if any. An auth error is recorded as a
-        violation, because the load's clients have all permissions.
+        violation, because the load's clients have all permissions. So is an early expiry.
         """
         self.outcomes[operation.outcome] += 1
         if error is not None:
@@ -69,6 +74,8 @@ class ChaosRecorder(OperationJournal):
         if error in _AUTH_ERRORS:
             detail = f"client {operation.client} has all permissions, but got {error}"
             self.event("violation", promise=PERMISSIONS, detail=detail)
+        if early := self.expiries.end(operation):
+            self.event("violation", promise=NO_EARLY_EXPIRY, detail=early)
         self._write(operation)
 
     def _write(self, operation: Operation) -> None:

@@ -57,6 +57,7 @@ class FaultRunner:
         self._has_begun = False
         """Whether the current fault began successfully and was recorded."""
         self.states: Final = dict.fromkeys(target.nodes, NodeState.RUNNING)
+        self.injected_kinds: Final[set[type[Fault]]] = set()
         self.connected_since_s = 0.0
         """The time since which no fault has disturbed the network."""
         self.current_fault: str = ""
@@ -81,8 +82,11 @@ class FaultRunner:
         self._fault, self._has_begun = fault, False
         if round_.kind.breaks in _NETWORK_PARTS:
             self.connected_since_s = math.inf
+        if round_.kind.breaks is ClusterPart.CLOCKS:
+            self._recorder.expiries.clocks_steady_since_ns = math.inf
         injected = await fault.begin()
         self._has_begun = True
+        self.injected_kinds.add(round_.kind)
         self.current_fault = f"{name} of {', '.join(injected.targets)}: {injected.detail}"
         self._recorder.event(
             "fault-begins",
@@ -118,6 +122,8 @@ class FaultRunner:
             self._recorder.event("fault-ends", id=fault.round.number)
         timer = self._prober.start_timer()
         await fault.heal()
+        if fault.breaks is ClusterPart.CLOCKS:
+            self._recorder.expiries.clocks_steady_since_ns = self._recorder.now_ns()
         await self.wait_until_healthy()
         await timer.done
         if fault.breaks in _NETWORK_PARTS:

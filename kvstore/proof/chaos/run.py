@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Coroutine
@@ -63,6 +64,8 @@ class ChaosPlan:
     """Whether a part of the load goes through a Redis gateway."""
     fault_duration_s: float | None = None
     """The duration of every fault that can last, or None to draw it."""
+    omissions: tuple[str, ...] = ()
+    """Sentences that say what the run will leave out, and why."""
 
 
 @dataclass(slots=True)
@@ -126,6 +129,8 @@ class ChaosRun:
         OSError if the run cannot begin.
         """
         self._write_run_file()
+        for sentence in self.plan.omissions:
+            self.recorder.event("omitted", detail=sentence)
         parts = frozenset(kind.breaks for kind in self.plan.kinds)
         try:
             try:
@@ -188,6 +193,7 @@ class ChaosRun:
                 self.phase = "ending the load"
                 await load.stop()
                 await prober.close()
+                self._record_omissions(rounds, load)
                 self.phase = "reading everything back"
                 limit_s = _READ_BACK_INTERRUPTED_S if self.is_stopping else _READ_BACK_S
                 self.outcome.read_back = await load.read_back(limit_s)
@@ -198,7 +204,9 @@ class ChaosRun:
             if users is not None:
                 self.outcome.permissions_checked = users.checks
             self.outcome.needless_elections = watcher.needless_elections
-            if watcher.needless_elections > _NEEDLESS_ELECTIONS_MAX * partitions:
+            # The owner of a shared cluster may inject faults that the run cannot see.
+            tolerated = math.inf if target.is_shared else _NEEDLESS_ELECTIONS_MAX * partitions
+            if watcher.needless_elections > tolerated:
                 self.outcome.trouble = self.outcome.trouble or (
                     f"leaders were elected {watcher.needless_elections} times while no fault was"
                     " active"
@@ -244,6 +252,13 @@ class ChaosRun:
             load.raise_if_failed()
             if self._stop.is_set():
                 break
+            asked_s = plan.fault_duration_s
+            if asked_s and round_.kind.can_last and round_.duration_s < asked_s:
+                detail = (
+                    f"{round_.kind.name} lasts only {round_.duration_s:.1f} s of --fault-duration"
+                    f" {asked_s:g}: give a longer --duration"
+                )
+                self.recorder.event("omitted", detail=detail)
             await rounds.run(round_, self._wait)
         if self.left_s:
             await self._wait(self.left_s)
@@ -252,6 +267,19 @@ class ChaosRun:
         if not self.is_stopping:
             # The owner of a shared cluster may have stopped a node on purpose.
             await rounds.wait_until_healthy(only_writes=target.is_shared)
+
+    def _record_omissions(self, rounds: FaultRunner, load: ChaosLoad) -> None:
+        """Records the faults and workloads of the plan that did not run, with the reason."""
+        has_ended_early = self.is_stopping or self.outcome.trouble is not None
+        kinds = [kind.name for kind in self.plan.kinds if kind not in rounds.injected_kinds]
+        for what, names, advice in (
+            ("", kinds, "a longer --duration"),
+            ("the workload ", sorted(load.unused_workloads), "a longer --duration or more --rate"),
+        ):
+            if names:
+                why = "the run ended early" if has_ended_early else f"give {advice}"
+                detail = f"there was no time for {what}{', '.join(names)}: {why}"
+                self.recorder.event("omitted", detail=detail)
 
     async def _catch_and_report(self, work: Awaitable[None]) -> None:
         """Awaits `work`. The run's first error goes in the outcome, instead of being raised."""

@@ -177,6 +177,10 @@ class RunningTarget(ProcessTarget):
             )
         return None
 
+    async def describe_crashed_node(self) -> str | None:
+        """Describes a node that has exited, unless the user alone injects the faults."""
+        return await super().describe_crashed_node() if self._allows_faults else None
+
     async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
         """Fetches the names of the nodes. Raises Unavailable if no node responds."""
         async with self.client(timeout_s=_OPEN_TIMEOUT_S) as client:

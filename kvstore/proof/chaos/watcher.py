@@ -38,6 +38,7 @@ class LeaderMonitor:
         self._recorder = recorder
         self._leaders: list[str | None] = []
         self._unreachable: list[str] = []
+        self._versions: dict[str, str] = {}
         self._groups: Sequence[GroupStatus] = ()
         """The partitions' status at the last poll, if no fault or recovery was in progress."""
         self.is_calm = False
@@ -54,7 +55,7 @@ class LeaderMonitor:
             await asyncio.sleep(_POLL_EVERY_S)
 
     async def poll(self, timeout_s: float = POLL_TIMEOUT_S) -> ClusterStatus | None:
-        """Fetches the cluster's status, and records any leader changes.
+        """Fetches the cluster's status, and records any changes of leaders and versions.
 
         Returns the status, or None if no node responded.
         """
@@ -64,6 +65,10 @@ class LeaderMonitor:
             self._record_unreachable(list(self.leader_counts))
             return None
         self._record_unreachable([str(n.node_id) for n in status.nodes if not n.is_reachable])
+        for node in status.nodes:
+            if node.version and node.version != self._versions.get(node.node_id):
+                self._versions[node.node_id] = node.version
+                self._recorder.event("version", node=node.node_id, version=node.version)
         if self.is_calm:
             self.needless_elections += count_needless_elections(self._groups, status.partitions)
             self._groups = status.partitions

@@ -47,12 +47,18 @@ def render_header(data: ReportData) -> str:
         f" {format_count(run.clients, 'client')} on {format_count(len(run.nodes), 'node')} in"
         f" {format_duration(run.length_s)}, through {through}."
     )
+    versions = data.events.describe_versions()
     parts = [
         tag("p", escaped(f"chaos run, seed {run.seed}"), class_="eyebrow"),
         tag("h1", escaped(_HEADLINES[verdict]), id="verdict", data_verdict=verdict.value),
         tag("p", escaped(done)),
         tag("p", escaped(_explain_verdict(judgement)), class_="soft"),
         tag("p", escaped(f"Durability: {data.durability}."), id="durability"),
+        tag("p", escaped(truncate(f"Node versions: {versions}.")), id="versions"),
+    ]
+    parts += [
+        tag("p", escaped(truncate(f"Not done: {sentence}.")), class_="soft")
+        for sentence in data.events.omissions[:_LISTED_MAX]
     ]
     if run.interrupted:
         text = f"The run was interrupted; {format_duration(run.duration_s)} were asked for."

@@ -97,6 +97,8 @@ def verdict_record(data: ReportData) -> dict[str, object]:
             "trouble": run.trouble,
             "read_back": run.read_back,
         },
+        "node_versions": events.versions,
+        "omitted": events.omissions,
         "writes_checked": data.writes_checked,
         "outcomes": {"ok": summary.done, "fail": summary.refused, "unknown": summary.unknown},
         "reads": summary.reads,

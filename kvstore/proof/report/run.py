@@ -151,6 +151,18 @@ class RunEvents:
     """The errors of the kinds in `EXPECTED_ERRORS`, which are not in `errors`."""
     violations: list[Finding] = field(default_factory=list)
     """Responses that violate a guarantee on their own, regardless of the rest of the history."""
+    versions: dict[str, list[str]] = field(default_factory=dict)
+    """The versions that each node reported, in order. Runs before 0.10.0 did not record them."""
+    omissions: list[str] = field(default_factory=list)
+    """Sentences that say what the run was asked for and did not do, and why."""
+
+    def describe_versions(self) -> str:
+        """Returns the nodes' versions, such as "0.9.0 (n1), 0.9.0 then 0.10.0 (n2, n3)"."""
+        nodes: dict[str, list[str]] = {}
+        for node, versions in sorted(self.versions.items()):
+            nodes.setdefault(" then ".join(versions), []).append(node)
+        groups = [f"{version} ({', '.join(names)})" for version, names in nodes.items()]
+        return ", ".join(groups) or "unknown"
 
 
 def read_run(directory: Path) -> RunInfo:
@@ -261,6 +273,11 @@ class _EventCollector:
                 events.states.append(NodeStateEvent(at_ns, fields.text(record, "node"), state))
             case "unreachable":
                 events.unreachable.append(UnreachableEvent(at_ns, fields.texts(record, "nodes")))
+            case "version":
+                versions = events.versions.setdefault(fields.text(record, "node"), [])
+                versions.append(fields.text(record, "version"))
+            case "omitted":
+                events.omissions.append(fields.text(record, "detail"))
             case "violation":
                 promise, detail = fields.text(record, "promise"), fields.text(record, "detail")
                 events.violations.append(Finding(promise, detail, ()))

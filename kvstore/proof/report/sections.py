@@ -216,7 +216,7 @@ def render_repeat_command(run: RunInfo) -> str:
     """Renders the command that repeats the run, and its settings."""
     rows = [
         ("seed", str(run.seed)),
-        ("version", run.version),
+        ("version of the command", run.version),
         ("target", f"{run.target}: {', '.join(run.nodes)}"),
         ("workloads", ", ".join(run.workloads) or "–"),
         ("faults", ", ".join(run.faults) or "–"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +16,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.errors import Unavailable
 from kvstore.proof.chaos.faults.fault import ChaosRound, Fault
+from kvstore.proof.chaos.faults.machines import MovedClocks
 from kvstore.proof.chaos.faults.processes import Kill, LeaderPause, Pause, RestartAll
 from kvstore.proof.chaos.recorder import EVENTS_FILE, ChaosRecorder
 from kvstore.proof.chaos.rounds import FaultRunner
@@ -256,3 +258,17 @@ async def test_a_slow_status_is_awaited_for_longer(
     monkeypatch.setattr(world.watcher, "poll", slow_poll)
     await world.rounds.wait_until_healthy()
     assert world.watcher.is_calm
+
+
+async def test_ttls_are_not_checked_from_before_a_clock_fault_until_after_it(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    moves = []
+
+    async def move_clocks(_node: str, _move: object) -> None:
+        moves.append((world.recorder.now_ns(), world.recorder.expiries.clocks_steady_since_ns))
+
+    monkeypatch.setattr(world.target, "move_clocks", move_clocks)
+    await world.run(MovedClocks)
+    assert {steady_since_ns for _at_ns, steady_since_ns in moves} == {math.inf}
+    assert moves[-1][0] < world.recorder.expiries.clocks_steady_since_ns < world.recorder.now_ns()

@@ -55,3 +55,15 @@ async def test_a_node_with_one_key_keeps_reading_from_its_slow_disk(tmp_path: Pa
     finally:
         await target.close()
     assert not disk.path.exists()
+
+
+def test_ctrl_c_does_not_reach_the_compiler(tmp_path: Path, monkeypatch) -> None:
+    """A terminal sends Ctrl-C to its foreground process group."""
+    compiler, group = tmp_path / "cc", tmp_path / "group"
+    compiler.write_text(
+        f"#!{sys.executable} -S\nimport os\nopen({str(group)!r}, 'w').write(str(os.getpgrp()))\n"
+    )
+    compiler.chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with SlowDisks():
+        assert int(group.read_text()) != os.getpgrp()

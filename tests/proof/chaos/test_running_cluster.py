@@ -1,0 +1,79 @@
+"""What `kvstore chaos --endpoints` reports about a cluster that it did not start."""
+
+import asyncio
+import json
+from importlib.metadata import version
+
+import pytest
+
+from kvstore.client import AsyncClient
+from kvstore.local import LocalCluster
+from kvstore.proof.chaos import watcher
+from kvstore.proof.judge.finding import Violation
+from kvstore.proof.workloads import lifetime
+from kvstore.proof.workloads.counter import CounterWorkload
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+
+@pytest.fixture(scope="module")
+def node():
+    with LocalCluster(1, partitions=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def chaos(command, node, tmp_path):
+    """Runs chaos in this process, and returns its exit code and its verdict.json."""
+
+    def run(*words):
+        done = command(
+            *("chaos", "--endpoints", node.endpoints, "--report", str(tmp_path / "run")),
+            *("--seed", "1", "--duration", "1", "--rate", "100", *words),
+        )
+        return done.code, json.loads((tmp_path / "run/verdict.json").read_text())
+
+    return run
+
+
+def test_the_report_names_the_versions_and_what_was_left_out(chaos, tmp_path):
+    code, verdict = chaos("--workload", "counter", "--nodes=3", "--fault-duration", "5")
+    assert code == 0
+    assert verdict["node_versions"] == {"n1": [version("kvstore")]}
+    faults, nodes, duration = verdict["omitted"]
+    assert "leader-kill" in faults
+    assert faults.endswith("faults need --i-own-this-cluster")
+    assert nodes == "ignoring --nodes: the running cluster determines the number of nodes"
+    assert duration == "ignoring --fault-duration: the run injects no faults"
+    page = (tmp_path / "run/report.html").read_text()
+    assert f"Node versions: {version('kvstore')} (n1)" in page
+    assert nodes in page
+
+
+def test_elections_that_the_owner_may_have_caused_are_no_trouble(chaos, monkeypatch):
+    monkeypatch.setattr(watcher, "count_needless_elections", lambda _before, _now: 10)
+    code, verdict = chaos("--workload", "counter")
+    assert (code, verdict["run"]["trouble"]) == (0, None)
+
+
+def test_a_violation_in_the_final_reads_is_reported(chaos, monkeypatch):
+    async def read_back(_workload, _session, _key):
+        raise Violation("a guarantee", "the final read is wrong")
+
+    monkeypatch.setattr(CounterWorkload, "read_back", read_back)
+    code, verdict = chaos("--workload", "counter")
+    assert (code, verdict["findings"][0]["detail"]) == (1, "the final read is wrong")
+
+
+def test_keys_that_expire_early_are_a_violation(chaos, monkeypatch):
+    put = AsyncClient.put
+
+    async def put_briefly(client, key, value, *, ttl=None, **options):
+        revision = await put(client, key, value, ttl=ttl and 0.001, **options)
+        await asyncio.sleep(0.005)
+        return revision
+
+    monkeypatch.setattr(AsyncClient, "put", put_briefly)
+    monkeypatch.setattr(lifetime, "TTL_S", (600, 600))  # longer than any delay of a busy machine
+    code, verdict = chaos("--workload", "lifetime", "--clients", "1", "--duration", "2")
+    assert (code, verdict["findings"][0]["promise"]) == (1, "no key expires early")
