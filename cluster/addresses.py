@@ -105,7 +105,7 @@ class AddressBook:
         The peer need not be known here: it may have joined while this node was down, and such peers
         may be the only nodes left.
         """
-        if address.endswith(_PLACEHOLDER_PORT) or (self._map and self._map.has_replaced(replica)):
+        if is_placeholder(address) or (self._map and self._map.has_replaced(replica)):
             return
         if self.is_known(replica) or len(self._reported) < NODES_MAX:
             self._reported[replica] = address
@@ -152,9 +152,7 @@ class AddressBook:
         )
         known = (*first, *others, last)
         candidates = [
-            each
-            for each in known
-            if each and each != self.own and not each.endswith(_PLACEHOLDER_PORT)
+            each for each in known if each and each != self.own and not is_placeholder(each)
         ]
         return tuple(dict.fromkeys(candidates)) or (placeholder_address(replica),)
 
@@ -199,3 +197,8 @@ def address_changes(
 def placeholder_address(replica: ReplicaId) -> str:
     """Returns a placeholder address for `replica`: a distinct loopback address with port 0."""
     return f"127.{replica >> 16 & 255}.{replica >> 8 & 255}.{replica & 255}{_PLACEHOLDER_PORT}"
+
+
+def is_placeholder(address: str) -> bool:
+    """Returns whether `address` stands in for the unknown address of a node."""
+    return address.endswith(_PLACEHOLDER_PORT)

@@ -9,14 +9,11 @@ from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
-from kvstore.parsing.values import DURATION_S_MAX, UNITS_S
+from kvstore.parsing.values import DURATION_S_MAX, sum_of_amounts_s
 
 _EXAMPLES: Final = "a time such as 14:02, 10m, '2026-12-26 14:02:59' or 2026-12-26T13:02:59Z"
 _SYSTEM_ZONE: Final = Path("/etc/localtime")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
-_AMOUNT: Final = (
-    r"(\d+(?:\.\d+)?) ?(ms|s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?) ?"
-)
 # `fromisoformat` alone reads 14.02 as 14:00:00.02, and 14-02 as 14:00 in another time zone.
 _ISO: Final = r"(\d{4}-?\d\d-?\d\d[Tt ]\d\d:?\d\d(?::?\d\d(?:[.,]\d+)?)?) ?(Z|[+-][\d:]+)?"
 
@@ -29,9 +26,8 @@ def parse_time(text: str, *, needs_zone: bool = False) -> int:
     time where no time zone is set, which would be read as UTC.
     """
     text = text.strip()
-    if re.fullmatch(f"now|(?:{_AMOUNT})+(?:ago)?", text):
-        amounts = re.findall(_AMOUNT, text)
-        ago_s = sum(float(amount) * UNITS_S.get(unit, UNITS_S[unit[0]]) for amount, unit in amounts)
+    ago_s = 0.0 if text == "now" else sum_of_amounts_s(text.removesuffix("ago"))
+    if ago_s is not None:
         return max(0, int(1000 * (time.time() - min(ago_s, DURATION_S_MAX))))
     text = re.sub(r"(^| )(\d:\d\d)", r"\g<1>0\2", text)
     if re.match(r"\d\d:", text):

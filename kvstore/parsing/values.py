@@ -32,10 +32,23 @@ def parse_size(text: str) -> int:
 UNITS_S: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 """The units of durations."""
 _DURATION: Final = re.compile("(.*?)(ms|s|m|h|d|)", re.DOTALL)
+_AMOUNT: Final = (
+    r"(\d+(?:\.\d+)?) ?(ms|s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?) ?"
+)
+
+
+def sum_of_amounts_s(text: str) -> float | None:
+    """Returns the seconds of amounts with units, such as 1h30m or "2 days", or else None."""
+    if not re.fullmatch(f"(?:{_AMOUNT})+", text):
+        return None
+    amounts = re.findall(_AMOUNT, text)
+    return sum(float(amount) * UNITS_S.get(unit, UNITS_S[unit[0]]) for amount, unit in amounts)
 
 
 def parse_duration(text: str) -> float:
-    """Parses 90, 250ms, 15m, 2h or 7d into seconds. Raises ValueError with the reason."""
+    """Parses 90, 250ms, 15m, 1h30m or 7d into seconds. Raises ValueError with the reason."""
+    if (total_s := sum_of_amounts_s(text)) is not None:
+        return total_s
     amount, unit = _DURATION.fullmatch(text).groups()  # type: ignore[union-attr]  # any text
     try:
         return float(amount) * UNITS_S[unit or "s"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import shlex
@@ -20,6 +21,14 @@ def test_the_option_value_takes_anything_literally(kvstore, value):
     assert kvstore("put", "--value", value, "--", "-k").code == 0
     assert kvstore("append", "--value", value, "--", "-k").code == 0
     assert kvstore("get", "--", "-k").out == 2 * value.encode()
+
+
+@pytest.mark.parametrize("write", ["put", "append"])
+def test_a_piped_value_without_stdin_gets_a_hint_that_works(kvstore, monkeypatch, write):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"x")))
+    assert "add --stdin" in error_line(kvstore(write, "k"))
+    assert kvstore(write, "k", "--stdin").code == 0
+    assert kvstore("get", "k").out == b"x"
 
 
 def test_a_write_takes_exactly_one_value(kvstore):

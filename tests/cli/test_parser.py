@@ -71,13 +71,14 @@ def test_a_usage_error_says_what_to_type(parser: Parser, line: str, sentence: st
 
 def test_times_sizes_and_numbers_have_units_and_bounds() -> None:
     times = {"90": 90, "1.5s": 1.5, "250ms": 0.25, "15m": 900, "2h": 7200, "36600d": 3162240000}
+    times |= {"1h30m": 5400, "1m 500ms": 60.5, "2 days": 172800}
     assert {text: duration()(text) for text in times} == pytest.approx(times)
     sizes = {"4096": 4096, "64KiB": 65536, "64m": 64 << 20, "1GiB": 1 << 30}
     assert {text: byte_size()(text) for text in sizes} == sizes
     assert duration(or_zero=True)("0") == 0
     for convert, words in (
         (duration(), ("", "0", "0d", "-1", "soon", "1w", "nan", "inf", "36601d", "1msm")),
-        (duration(60), ("61", "2m")),
+        (duration(60), ("61", "2m", "1m1s", "0m30", "1s ago", "1m-30s")),
         (byte_size(maximum=4096), ("", "-1", "1.5", "64MB", "4097", "1KB")),
         (integer(1, 3), ("", "0", "4", "1.5", "x")),
         (number(0, 1), ("", "-0.1", "1.1", "nan", "x")),

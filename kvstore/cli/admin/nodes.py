@@ -80,6 +80,8 @@ def _nodes(options: Options, _args: Namespace) -> None:
         ]
         write_json({"nodes": nodes, **_rebalance_record(placement)})
         return
+    # The simple format has one line for each node, and no room for a sentence in a cell.
+    is_simple = options.output is not Output.TABLE
     cells = [
         (
             node.node_id,
@@ -89,11 +91,14 @@ def _nodes(options: Options, _args: Namespace) -> None:
             node_placement.coming,
             leaders,
             None if node.data_bytes is None else node.data_bytes >> 20,
-            node_placement.waiting or None,
+            "see-note" if node_placement.waiting and is_simple else node_placement.waiting or None,
         )
         for node, node_placement, state, leaders in rows
     ]
     write_rows(options.output, "", _COLUMNS, cells, names=2)
+    for node, node_placement, _state, _leaders in rows:
+        if node_placement.waiting and is_simple:
+            print_message(f"note: node {node.node_id}: {node_placement.waiting}")
     if placement.waiting:
         write_line(f"note: {placement.waiting}")
 

@@ -175,7 +175,9 @@ def add_touch(parser: Parser) -> None:
 
 def _write(options: Options, args: Namespace) -> int:
     """Executes the requested operation, and prints its result."""
-    operation: Write[int | PutResult | DeleteResult] = operation_of(args)
+    may_be_piped = options.connection is None and not (sys.stdin is None or sys.stdin.isatty())
+    hint = "; to read it from standard input, add --stdin" if may_be_piped else ""
+    operation: Write[int | PutResult | DeleteResult] = operation_of(args, missing_value_hint=hint)
     if args.operation in (Put, Append) and (args.stdin or args.argument == b"-"):
         operation = operation_of(args, _standard_input(options, args))
     receipts = ReceiptCollector(args.receipt)
@@ -198,7 +200,9 @@ def _write(options: Options, args: Namespace) -> int:
     return report_missing_key(args.key) if result is False else ExitCode.DONE
 
 
-def operation_of(args: Namespace, from_input: bytes | None = None) -> Any:
+def operation_of(
+    args: Namespace, from_input: bytes | None = None, *, missing_value_hint: str = ""
+) -> Any:
     """Builds the Put, Delete or other write that a parsed command line describes.
 
     Each field of the operation comes from the argument of the same name. `from_input` is the value
@@ -209,7 +213,7 @@ def operation_of(args: Namespace, from_input: bytes | None = None) -> Any:
         if len(values) + args.stdin != 1:
             name = "VALUE" if args.operation is Put else "SUFFIX"
             problem = f"give only one of {name}, --value and --stdin"
-            problem = problem if values else f"missing argument {name!r}"
+            problem = problem if values else f"missing argument {name!r}{missing_value_hint}"
             command = args.operation.__name__.lower()
             raise ConfigurationError(f"{problem} (see kvstore {command} --help)")
         args.value = args.suffix = b"".join(values) if from_input is None else from_input

@@ -14,6 +14,7 @@ from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeShape, N
 from kvstore.client.transport.channel import GET_MAP, STATUS
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import classify_error
+from kvstore.cluster.addresses import is_placeholder
 from kvstore.cluster.errors import (
     FOREIGN_DATA,
 )
@@ -271,6 +272,8 @@ async def _fetch_node_status(
     try:
         response = await connection.call(STATUS, admin_pb2.StatusRequest(), timeout_s)
     except CallFailed as error:
+        if is_placeholder(node.address):
+            return "another node has taken its address, and it has not reported a new one"
         return classify_error(error).detail
     if response.cluster_id not in ("", cluster_id):
         return (

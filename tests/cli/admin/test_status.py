@@ -222,3 +222,14 @@ def test_tables_show_the_leader_of_the_meta_group_apart(status: Status) -> None:
     assert b"6+meta" in status(found, terminal=True).out
     assert b"6+meta" in status(found, "--output", "table").out
     assert b"leads=7" in status(found).out
+
+
+def test_nodes_prints_what_a_node_waits_for_as_a_sentence(command, monkeypatch) -> None:
+    nodes = dict(HEALTHY.shape.nodes)
+    nodes["n2"] = replace(nodes["n2"], waiting="it is unreachable; start it")
+    found = replace(HEALTHY, shape=replace(HEALTHY.shape, nodes=nodes))
+    monkeypatch.setattr(AsyncClient, "status", AsyncMock(return_value=found))
+    finished = command("nodes")
+    rows = finished.out.decode().splitlines()
+    assert [row.rpartition(" waits_for=")[2] for row in rows] == ["-", "see-note", "-"]
+    assert finished.err == "kvstore: note: node n2: it is unreachable; start it\n"

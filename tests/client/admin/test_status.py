@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, cast
 
 import pytest
@@ -10,6 +10,7 @@ import pytest
 from kvstore.client.admin.health import summarize_health
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.client.admin.status_fetch import fetch_status
+from kvstore.cluster.addresses import placeholder_address
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from tests.cluster.partition.maps import map_of
@@ -70,3 +71,11 @@ async def test_a_recovery_is_advised_only_if_a_node_confirms_the_loss(
 async def test_the_status_lists_the_members_that_do_not_vote_yet(voters, is_changing, pending):
     leader = pb.ReplicaStatus(role="leader", voter_ids=voters, is_changing_members=is_changing)
     assert (await status_of(leader)).meta.pending_voters == pending
+
+
+async def test_a_node_whose_address_was_taken_is_not_reported_at_its_placeholder() -> None:
+    first, second, third = MAP.nodes
+    nodes = (first, second, replace(third, address=placeholder_address(third.replica)))
+    status = await fetch_status(cast("Any", Connections(None)), replace(MAP, nodes=nodes), 1.0)
+    assert "no answer" in status.nodes[1].problem
+    assert status.nodes[2].problem.startswith("another node has taken its address")
