@@ -114,11 +114,11 @@ test: $(READY_TEST) ## Run the fast tests of the product, and a few on real node
 
 test-all: test test-slow test-tools ## Run test, test-slow and test-tools (40 minutes; installs 1.4 GB; needs a C compiler)
 
-# pytest exits with 5 if all of the selected tests are chaos tests.
+# pytest exits with 5 if all of the selected tests are nightly or chaos tests.
 test-changed: check ## Run make check, and the tests of the packages changed since BASE (BASE=main)
 	@tests=$$($(BIN)/python -m tools.changed_tests $(BASE)) || exit; \
 		echo "tests for the changes since $(BASE): $${tests:-none}"; \
-		test -z "$$tests" || $(PYTEST) --numprocesses 4 $$tests || test $$? = 5
+		test -z "$$tests" || $(PYTEST) --numprocesses 4 -m 'not nightly and not chaos' $$tests || test $$? = 5
 
 test-slow: $(READY_DEV) ## Run the other tests of the product, with a sample of each campaign (30 minutes)
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not nightly and not chaos'
@@ -250,7 +250,7 @@ bench-etcd: override BENCH += --build interpreted="$(CURDIR)/$(BIN)/python"
 soak: $(COMPILED_READY) ## Check that resource use and latency stay flat over half an hour of load (SECONDS=)
 	$(RUN_COMPILED) benchmarks soak --seconds $(SECONDS) $(BENCH)
 
-check: $(READY_DEV) ## Check lint, types, import rules, generated code and generated docs (seconds)
+check: $(READY_DEV) ## Check lint, types, import rules, generated code, generated docs and mutants (seconds)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
@@ -260,6 +260,7 @@ check: $(READY_DEV) ## Check lint, types, import rules, generated code and gener
 	$(BIN)/python -m tools.generate_metrics_page --check
 	$(BIN)/python -m tools.generate_redis_page --check
 	$(BIN)/python -m tools.generate_settings_page --check
+	$(BIN)/python -m tools.mutants --check
 
 format: $(READY_DEV) ## Format the code
 	$(BIN)/ruff check --fix-only .

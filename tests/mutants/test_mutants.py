@@ -15,7 +15,15 @@ import pytest
 
 from tools.mutants.__main__ import find_all
 from tools.mutants.finders import read_finders
-from tools.mutants.planting import ROOT, Mutant, PlantingError, mutate, read_catalogue, read_sources
+from tools.mutants.planting import (
+    ROOT,
+    Mutant,
+    PlantingError,
+    check_all_apply,
+    mutate,
+    read_catalogue,
+    read_sources,
+)
 
 CATALOGUE = read_catalogue()
 
@@ -53,6 +61,14 @@ def test_every_mutant_passes_the_linter(sources: dict, tmp_path: Path) -> None:
 def test_the_linter_finds_an_undefined_name(sources: dict, tmp_path: Path) -> None:
     mutant = replace(CATALOGUE["unavailable-sent-again"], new="if nowhere:")
     assert "F821 Undefined name `nowhere`" in lint([mutant], sources, tmp_path)
+
+
+def test_the_check_names_every_mutant_that_no_longer_applies() -> None:
+    sources = {Path("a.py"): "once twice", Path("b.py"): "twice"}
+    once, twice, never = (Mutant(code, "", code, "", ()) for code in ("once", "twice", "never"))
+    check_all_apply([once], sources)
+    with pytest.raises(PlantingError, match=r"(?s)^twice: .* 2 times.*\nnever: .* 0 times"):
+        check_all_apply([once, twice, never], sources)
 
 
 def test_a_mutant_that_matches_several_places_is_refused(sources: dict) -> None:

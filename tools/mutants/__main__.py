@@ -20,6 +20,7 @@ from tools.mutants.planting import (
     ROOT,
     Mutant,
     PlantingError,
+    check_all_apply,
     environment,
     mutate,
     planted,
@@ -40,6 +41,9 @@ def main(arguments: Sequence[str]) -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         mutants = select(options, read_finders(FINDERS))
+        if options.check:
+            check_all_apply(mutants, read_sources())
+            return 0
         if command:
             return run_with(mutants, command)
         if options.jobs < 1:
@@ -150,6 +154,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--jobs", type=int, default=2, help="mutants to test in parallel")
     add("--since", metavar="REV", help="only mutants whose module, entry or recorded test changed")
     add("--shard", metavar="I/N", default="1/1", help="only every Nth mutant, from the Ith on")
+    add("--check", action="store_true", help="only check that each mutant applies to the sources")
     add("--missing", action="store_true", help="only mutants without a recorded test")
     add("--record", action="store_true", help="write each result to the catalogue's finders.json")
     return parser

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -59,11 +59,24 @@ def mutate(mutant: Mutant, sources: Mapping[Path, str]) -> tuple[Path, str]:
     """Returns the path of the module that the mutant changes, and its mutated text."""
     places = [path for path, text in sources.items() for _ in range(text.count(mutant.old))]
     if len(places) != 1:
-        raise PlantingError(
-            f"{mutant.name}: this code must occur exactly once in the sources, but occurs"
-            f" {len(places)} times; fix it in tools/mutants/catalogue:\n{mutant.old}"
-        )
+        raise PlantingError(_describe_mismatch(mutant, len(places)))
     return places[0], sources[places[0]].replace(mutant.old, mutant.new)
+
+
+def check_all_apply(mutants: Iterable[Mutant], sources: Mapping[Path, str]) -> None:
+    """Raises PlantingError that names every mutant whose code does not occur exactly once."""
+    everything = "\0".join(sources.values()).encode()
+    counts = {mutant: everything.count(mutant.old.encode()) for mutant in mutants}
+    problems = [_describe_mismatch(mutant, count) for mutant, count in counts.items() if count != 1]
+    if problems:
+        raise PlantingError("\n".join(problems))
+
+
+def _describe_mismatch(mutant: Mutant, count: int) -> str:
+    return (
+        f"{mutant.name}: this code must occur exactly once in the sources, but occurs"
+        f" {count} times; fix it in tools/mutants/catalogue:\n{mutant.old}"
+    )
 
 
 def tests_for(mutant: Mutant) -> tuple[list[str], list[str]]:
