@@ -30,6 +30,8 @@ FOREIGN_DATA = "has the data of another cluster"
 """Part of the status of a member at whose address another cluster responds."""
 NO_INODES = "its file system has no free inodes (df -i)"
 """Part of the message of a node that cannot create files, although its disk may have space."""
+BAD_LINKS = "its links have recently been much worse than those between the other nodes"
+"""The start of the reason why a node should not lead, if only its links are to blame."""
 UNKNOWN_TO_RECOVERY = "was recovered by nodes that did not know this one"
 """The end of the message that refuses a node whose data may be newer than the cluster's."""
 

@@ -351,6 +351,18 @@ class LinkMeter:
         """Returns whether the link between two nodes is known to be cut in either direction."""
         return self.figures(one, other).is_cut or self.figures(other, one).is_cut
 
+    def still_reaches(self, witness: ReplicaId, peer: ReplicaId) -> bool:
+        """Returns whether `witness` reaches `peer`, from which this node is cut off.
+
+        Returns False until the witness has had the time to notice if `peer` is simply dead.
+        """
+        link = self._links.get(witness)
+        if link is None or link.last is None or link.uncut_periods <= 2 * CUT_PERIODS:
+            return False
+        silent_ticks = self._contacts.silent_ticks(peer)
+        is_old_news = self._contacts.is_alive(peer) or silent_ticks >= 2 * self._cut_ticks
+        return is_old_news and not self.figures(witness, peer).is_cut
+
     def count_cuts(self, voters: frozenset[MemberId]) -> dict[ReplicaId, int]:
         """Returns from how many of `voters` each of them is cut off. Omits the peers that send no
         probes, and those that have just come back, which others may still report as cut."""

@@ -81,7 +81,7 @@ class SlowDiskWatch:
     def review(self, peers_sync_s: Sequence[float | None], cpu_wait_s: float = 0.0) -> None:
         """Ends a period, given `sync_s` of each live peer.
 
-        `cpu_wait_s` is how long this node's ticks have lately waited for the CPU.
+        `cpu_wait_s` is how much longer than its peers' this node's ticks wait for the CPU.
         """
         period = self._periods[-1]
         self._periods.append(_Period())

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
+from kvstore.cluster.fitness.bad_links import STALLED_PERIODS_MIN
 from kvstore.cluster.fitness.slow_disk import SLOWER_FACTOR
-from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, replica_of
+from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, ReplicaId, replica_of
 from kvstore.cluster.partition.placement import TransferCandidates
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.replica.host import Host
@@ -22,15 +25,38 @@ def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
     """Returns the voters that may take over from the leader `replica` if it could also stay.
 
     There are none unless the fit voters are a majority. Otherwise the election would wait for a
-    slow voter while nobody serves reads, and every later write would wait for that voter too.
+    slow voter while nobody serves reads, and every later write would wait for that voter too. A
+    voter that cannot take over may still count towards that majority (`_helps_successor`).
     """
     lags, me = _fit_lags(host, replica), host.links.me
     is_fit = host.contacts.is_fit_to_lead(me) and can_vote_in_time(host, me)
-    has_majority = is_majority(
-        replica.core.configuration,
-        lambda voter: is_fit if voter == replica.me else replica_of(voter) in lags,
+
+    def counts(voter: MemberId) -> bool:
+        peer = replica_of(voter)
+        return is_fit if peer == me else peer in lags or _helps_successor(host, peer, lags)
+
+    return TransferCandidates(lags if is_majority(replica.core.configuration, counts) else {})
+
+
+def _helps_successor(host: Host, peer: ReplicaId, successors: Collection[ReplicaId]) -> bool:
+    """Returns whether `peer` would serve one of `successors` better than it serves this node.
+
+    That holds if only this node is cut off from `peer`, or if this node's disk is very slow and
+    the peer's trouble is so much smaller that its vote arrives in time.
+    """
+    links = host.links
+    if links.is_cut(links.me, peer):
+        return any(links.still_reaches(each, peer) for each in successors)
+    probe, link = links.last_probe(peer), links.figures(links.me, peer)
+    return (
+        probe is not None
+        and not probe.has_backlog
+        and host.contacts.can_store_entries(peer, host.config.election_ticks_min)
+        and link.stalled_s < STALLED_PERIODS_MIN * links.period_s
+        and link.round_trip_s + 2 * _sync_s(host, peer) < links.period_s
+        and not can_vote_in_time(host, links.me)
+        and SLOWER_FACTOR * _sync_s(host, peer) < _sync_s(host, links.me)
     )
-    return TransferCandidates(lags if has_majority else {})
 
 
 def can_vote_in_time(host: Host, node: ReplicaId) -> bool:
@@ -68,12 +94,11 @@ def _willing_lags(host: Host, replica: Replica) -> dict[ReplicaId, int]:
 
 def _fit_lags(host: Host, replica: Replica) -> dict[ReplicaId, int]:
     """Narrows `_willing_lags` by what this node sees before the voters have confirmed it."""
-    own_sync_s, last = _sync_s(host, host.links.me), replica.core.last_index
+    last = replica.core.last_index
     return {
         peer: lag
         for peer, lag in _willing_lags(host, replica).items()
-        if (can_vote_in_time(host, peer) or SLOWER_FACTOR * _sync_s(host, peer) < own_sync_s)
-        and not has_backlog(host, replica.group, peer, last - lag)
+        if can_vote_in_time(host, peer) and not has_backlog(host, replica.group, peer, last - lag)
     }
 
 

@@ -13,6 +13,7 @@ from typing import Final
 
 import structlog
 
+from kvstore.cluster.errors import BAD_LINKS
 from kvstore.cluster.fitness.bad_links import LinkWatch
 from kvstore.cluster.fitness.handover import (
     StepDown,
@@ -95,8 +96,7 @@ class FitnessGuard:
         if not self._links.is_slow:
             return ""
         problems = [link.problem for link in self.links() if link.fault][:_NAMED_LINKS_MAX]
-        reason = "its links have recently been much worse than those between the other nodes"
-        return f"{reason}: {', '.join(problems)}" if problems else reason
+        return f"{BAD_LINKS}: {', '.join(problems)}" if problems else BAD_LINKS
 
     def links(self) -> list[LinkStatus]:
         """Returns the link from each measured peer, and the faulty links to peers."""
@@ -164,8 +164,10 @@ class FitnessGuard:
 
     def _review_syncs(self) -> None:
         """Compares the disk with its peers. Keeps testing a slow disk, to see it recover."""
-        host = self._host
-        self._syncs.review([each.sync_s for each in host.links.live_probes], self._cpu.wait_s)
+        host, probes = self._host, self._host.links.live_probes
+        usual_lag_s = min([each.cpu.lag_s for each in probes if each.cpu], default=0.0)
+        extra_wait_s = max(0.0, self._cpu.wait_s - usual_lag_s)
+        self._syncs.review([each.sync_s for each in probes], extra_wait_s)
         if self._syncs.is_slow and host.space.space is Space.ENOUGH:
             host.pipeline.test_disk()
 

@@ -18,7 +18,7 @@ from kvstore.client.admin.health import (
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
-from kvstore.cluster.errors import REJOINING
+from kvstore.cluster.errors import BAD_LINKS, REJOINING
 from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import to_cell
 from kvstore.dashboard.activity import OPERATION_KINDS, ClusterActivity, NodeActivity
@@ -148,8 +148,9 @@ def _node_record(
     if node.is_heard:
         why = "Other nodes hear from it"
     is_badly_linked = node.node_id in status.badly_linked_nodes
-    fault = describe_faulty_links(status, node.node_id) if is_badly_linked else node.unfit_reason
-    notes = [*filter(None, (why, fault, placement and placement.waiting))]
+    links = describe_faulty_links(status, node.node_id) if is_badly_linked else ""
+    unfit = "" if links and BAD_LINKS in (node.unfit_reason or "") else node.unfit_reason
+    notes = [*filter(None, (why, unfit, links, placement and placement.waiting))]
     return {
         "name": node.node_id,
         "address": node.address,

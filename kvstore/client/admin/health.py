@@ -11,7 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import halted_groups, nodes_without_zone, zones_of
-from kvstore.cluster.errors import FOREIGN_DATA, FROZEN_ADVICE, NO_INODES, RECOVERED_TWICE
+from kvstore.cluster.errors import (
+    BAD_LINKS,
+    FOREIGN_DATA,
+    FROZEN_ADVICE,
+    NO_INODES,
+    RECOVERED_TWICE,
+)
 from kvstore.cluster.ids import META_GROUP, GroupId, NodeId
 from kvstore.codec.text import prefix_option, to_cell
 
@@ -403,8 +409,8 @@ def _disk_warnings(status: ClusterStatus) -> Iterator[str]:
             yield f"{node.node_id} takes no writes: {NO_INODES}"
         elif node.short_of_space:
             yield f"The disk of {node.node_id} is full, and it takes no writes"
-        elif node.unfit_reason and node.node_id in status.badly_linked_nodes:
-            yield f"{node.node_id} hands its leaderships to the other nodes."
+        elif BAD_LINKS in (node.unfit_reason or "") and node.node_id in status.badly_linked_nodes:
+            yield f"{node.node_id} should not lead until its links recover."
         elif node.unfit_reason:
             yield f"{node.node_id} should not lead: {node.unfit_reason}"
 

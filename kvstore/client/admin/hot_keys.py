@@ -189,11 +189,12 @@ def _advice_on_leaders(
     """Returns advice for the `hot` partitions that share a leader, if a spread would part any.
 
     A spread changes only preferred leaders, so it cannot help while other nodes stand in for them.
+    Leaders that are uneven have been gathered on purpose, which a spread would end.
     """
     before = {each: cluster_map.partitions[each].preferred_leader for each in hot}
     names = {node.replica: node.node_id for node in cluster_map.nodes}
     led = {each: leader for each, leader in before.items() if groups[each].leader == names[leader]}
-    if not count_shared(led.values()):
+    if not count_shared(led.values()) or spread_leaders(cluster_map):
         return {}
     changes = spread_leaders(cluster_map, hot=hot)
     after = [changes.get(each, leader) for each, leader in before.items()]

@@ -10,6 +10,7 @@ import pytest
 from kvstore.client.admin.hot_keys import HotKey, advice_on, fetch_hot_keys, find_hot_spots
 from kvstore.client.admin.status import GroupStatus
 from kvstore.cluster.ids import PartitionId, group_of
+from kvstore.cluster.partition.placement import with_first
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash, partition_for
 from kvstore.errors import InvalidArgument, Outcome, PermissionDenied, Unavailable
@@ -152,6 +153,15 @@ async def test_a_spread_is_advised_for_hot_partitions_that_share_a_leader(count)
 async def test_a_spread_is_not_advised_if_it_would_separate_nothing(hot, stand_in, weights):
     status = led(dict.fromkeys(hot, 500), stand_in)
     spots = await find_hot_spots(Nodes(), replace(MAP, level=1), status, 1.0, weights)
+    assert not any("spread" in spot.advice for spot in spots)
+
+
+async def test_a_spread_is_not_advised_if_it_would_end_a_gathering():
+    partitions = [replace(each, members=with_first(each.members, 1)) for each in MAP.partitions]
+    gathered = replace(MAP, partitions=tuple(partitions))
+    status = led(dict.fromkeys(OF_N1[:3], 500), "n1")
+    spots = await find_hot_spots(Nodes(), gathered, status, 1.0)
+    assert spots
     assert not any("spread" in spot.advice for spot in spots)
 
 

@@ -10,7 +10,8 @@ import pytest
 
 from kvstore.cli.admin.leader_waits import describe_unsettled
 from kvstore.cli.admin.status_summary import problems
-from tests.simulation.slow_nodes.trial import keys_of, write_in_turn
+from kvstore.client.admin.health import summarize_health
+from tests.simulation.slow_nodes.trial import Fault, keys_of, write_in_turn
 from tests.simulation.survival.operator import an_operator
 from tests.simulation.survival.test_ok_to_stop import LAYOUTS, SEEDS, ask_at_random, write_steadily
 
@@ -116,6 +117,37 @@ def test_no_leader_moves_if_the_election_would_need_the_slow_disk(sync_ms):
         slow_down(operator, 0, 0, sync_ms)
         operator.site.wait(20)
         assert (bool(operator.status().nodes[2].unfit_reason), terms(operator)) == (True, before)
+
+
+@pytest.mark.parametrize(
+    "second",
+    [Fault("cut link", 2), Fault("slow disk", 1, 0.15), Fault("distant link", 1, 0.15)],
+    ids=lambda each: each.kind,
+)
+def test_a_smaller_second_fault_keeps_no_leader_on_a_very_slow_disk(second):
+    with a_busy_cluster() as operator:
+        operator.admin.run(operator.kv.gather_leaders("n3"))
+        second.inject(operator.site)
+        operator.site.wait(14)
+        Fault("slow disk", 2, 1.0).inject(operator.site)
+        operator.site.wait(14)
+        status = operator.status()
+        assert status.nodes[2].leads == 0
+        summary = summarize_health(status)
+        assert "n3 should not lead: its disk is slow" in " ".join([summary.sentence, *summary.more])
+
+
+def test_a_slow_disk_is_found_on_a_very_busy_host():
+    with a_busy_cluster() as operator:
+        slow_down(operator, 0, 0, 300)
+        for _ in range(200):
+            for machine in operator.site.machines:
+                machine.pause()
+            operator.site.wait(0.07)
+            for machine in operator.site.machines:
+                machine.resume()
+            operator.site.wait(0.013)
+        assert "its disk is slow" in operator.status().nodes[2].unfit_reason
 
 
 def test_a_gather_that_waits_for_slow_disks_says_so():

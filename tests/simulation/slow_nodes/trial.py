@@ -22,10 +22,11 @@ SEVERITIES = {
     "slow CPU": (0.01, 0.02, 0.03),
     "lossy link": (0.05, 0.2),
     "distant link": (0.15, 0.3),
+    "cut link": (0,),
     "stop": (0,),
     "kill": (0,),
 }
-_KINDS = ["slow disk"] * 2 + ["slow CPU"] * 2 + ["lossy link", "distant link"]
+_KINDS = ["slow disk"] * 2 + ["slow CPU"] * 2 + ["lossy link", "distant link", "cut link"]
 
 
 @dataclass(frozen=True)
@@ -46,6 +47,10 @@ class Fault:
             machine.stop()
         elif self.kind == "kill":
             machine.kill()
+        elif self.kind == "cut link":
+            other = site.machines[self.node - 1]
+            network.cut(machine.name, other.name)
+            network.cut(other.name, machine.name)
         else:
             setting = "packet_loss" if self.kind == "lossy link" else "added_delay_s"
             for other in site.others(machine):
@@ -67,11 +72,12 @@ def draw(seed):
     if random.random() < 0.75:
         kinds.append(random.choice([*_KINDS, *["stop", "kill"] * 3]))
     random.shuffle(kinds)
+    victims = random.sample(range(nodes), len(kinds))
+    if not {"stop", "kill"}.intersection(kinds) and random.random() < 0.2:
+        victims = victims[:1] * len(kinds)
     faults = tuple(
         Fault(kind, node, random.choice(SEVERITIES[kind]), random.choice([0, 3, 8, 20]) * position)
-        for position, (kind, node) in enumerate(
-            zip(kinds, random.sample(range(nodes), len(kinds)), strict=True)
-        )
+        for position, (kind, node) in enumerate(zip(kinds, victims, strict=True))
     )
     return Scenario(seed, nodes, random.random() < 0.7, faults)
 
