@@ -148,12 +148,14 @@ class FitnessGuard:
         if not (is_slow or self._disk.was_stuck or self._disk.unfit_reason):
             self._attempts.clear()
             return
-        # By the clock, because a node that is short of CPU skips ticks.
+        # A transfer times out after this long; then try the next voter.
+        is_due = host.ticks % (host.config.election_ticks_min + 1) == 0
+        # A node that is short of CPU skips ticks, so it announces and begins by the clock.
         if not 0 <= host.monotonic_s() - self._declared_s < _DECLARE_TICKS * host.links.tick_s:
             self._declared_s = host.monotonic_s()
             host.declare_unfit(takes_entries=not self._disk.is_stuck)
-        # A transfer times out after this long; then try the next voter.
-        if host.ticks % (host.config.election_ticks_min + 1) == 0:
+            is_due |= self._cpu.is_slow and not self._attempts
+        if is_due:
             self._hand_over()
 
     def _time_syncs(self) -> None:
