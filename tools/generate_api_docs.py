@@ -25,6 +25,7 @@ from kvstore.cluster.survival import Quorum, Survival
 from kvstore.errors import ConfigurationError
 from kvstore.local.cluster import NodeReport
 from kvstore.local.processes import ProcessState
+from kvstore.operations.operation import OPERATION_TYPES, WRITE_TYPES, one_of
 from tools import generate_sync_client
 
 DOCS: Final = Path(__file__).resolve().parent.parent / "docs"
@@ -34,8 +35,8 @@ WIDTH: Final = 92
 SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     (
         "Clients",
-        "A `Ttl` is seconds (`int` or `float`) or a `timedelta`; an `Operation` is one of Put, "
-        "Delete, Get, Increment, Append and Touch.",
+        "A `Ttl` is seconds (`int` or `float`) or a `timedelta`; an `Operation` is "
+        f"{one_of(OPERATION_TYPES)}.",
         ("AsyncClient", "Client", "Tls", "Unset"),
     ),
     ("Results", "", ("Record", "PutResult", "DeleteResult", "Location", "Codec", "Undecodable")),
@@ -59,7 +60,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         " ([more](../use/transactions.md)).",
         (
             *("AsyncTransaction", "Transaction"),
-            *("Compare", "Put", "Delete", "Get", "Increment", "Append", "Touch"),
+            *("Compare", *(each.__name__ for each in OPERATION_TYPES)),
             "TransactionResult",
         ),
     ),
@@ -185,7 +186,7 @@ ALIASES: Final = {
     "NodeInfo": "a node of the map, with `node_id`, `address`, `replica`, `zone` and `weight`",
     "PartitionInfo": "a partition of the map, with `partition` and `replicas`",
     "ClusterSettings": "`partitions`, `replication_factor`, `key_bytes_max` and `value_bytes_max`",
-    "Write": "a Put, Delete, Increment, Append or Touch",
+    "Write": one_of(WRITE_TYPES),
     "OperationResult": "`int`, `bool`, Record or None",
     "RelationName": '`"=="`, `"!="`, `"<"` or `">"`',
     "Subject": "the part of a record that a Compare looks at",

@@ -15,6 +15,8 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
+from kvstore.operations.operation import WRITE_TYPES, method_name
+
 PACKAGE: Final = Path(__file__).resolve().parent.parent / "kvstore" / "client"
 
 
@@ -124,7 +126,7 @@ _CAMPAIGN: Final = (
 )
 """The return type and the body of `campaign`, whose blocking form does not wrap the async one."""
 _ON_ONE_KEY: Final = frozenset(
-    ("get", "exists", "get_record", "put", "delete", "increment", "append", "touch", "apply")
+    ("get", "exists", "get_record", "apply", *map(method_name, WRITE_TYPES))
 )
 """Single-key methods, which the calling thread may run itself instead of the background loop."""
 _WORDS: Final = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from inspect import isawaitable
+from itertools import chain
 from typing import Final, Literal, TypeVar, overload
 
 from kvstore.client.async_admin import AsyncAdmin
@@ -11,7 +12,7 @@ from kvstore.client.async_locks import AsyncLocks
 from kvstore.client.async_watches import AsyncWatches
 from kvstore.client.base import unset_if_none
 from kvstore.client.consistency import Receipt, checked_receipts
-from kvstore.client.dispatch.levels import fresh_limits, require_versioned_rules, within_limits
+from kvstore.client.dispatch.levels import fresh_limits, require_support, within_limits
 from kvstore.client.dispatch.many import delete_each, put_each
 from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
 from kvstore.client.scan.ranges import parse_deleted_range
@@ -20,7 +21,7 @@ from kvstore.client.txn.compare import transact_across_partitions
 from kvstore.client.txn.single_key import check_update, put_if_exists, store_update
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.values import ByKey, Codec, V
-from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.levels import LEVEL
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
@@ -43,6 +44,7 @@ from kvstore.operations.operation import (
     Write,
     check_operation_bytes,
     encode_mutation,
+    not_a_write_error,
     result_of,
     to_mutation,
 )
@@ -423,17 +425,14 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> R:
-        """Executes one Put, Delete, Increment, Append or Touch, and returns its result.
+        """Executes one write operation, such as a Put or an Increment, and returns its result.
 
         This is equivalent to calling the method of the same name. `fence` and `receipts` work as in
         `put`.
         """
         self._usage.operations("apply", (operation,))
         if not isinstance(operation, Write):
-            raise InvalidArgument(
-                "operation must be a Put, Delete, Increment, Append or Touch, "
-                f"not {type(operation).__name__}"
-            )
+            raise not_a_write_error(operation)
         return await self._apply(operation, fence, receipts, timeout_s)
 
     async def _apply(
@@ -451,8 +450,8 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
 
         async def write(limits: Limits) -> R:
             kind, argument = encode_mutation(key, change, limits)
-            if change.keeps_ttl:
-                await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
+            if dispatcher.routing.map.level < LEVEL:
+                await require_support(dispatcher, deadline_s, (change,))
             result = await dispatcher.write(kind, key, argument, deadline_s, receipts)
             revision, extra = (result, None) if isinstance(result, int) else result
             return result_of(operation, revision, extra)
@@ -517,7 +516,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
     ) -> TransactionResult:
         """Atomically executes `then` if every comparison in `compare` holds, or else `otherwise`.
 
-        The operations are Put, Delete, Get, Increment, Append and Touch. Each sees the effects of
+        An operation is a Get, or a write such as a Put or an Increment. Each sees the effects of
         earlier ones, and readers never see a partial result. If an operation is rejected, the call
         raises its error and changes nothing. `fence` applies to every write. The result is true if
         `then` was executed.
@@ -538,10 +537,9 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         async def write(limits: Limits) -> TransactionResult:
             transaction = checked_transaction(self._prefix, compare, then, otherwise, fence, limits)
             branches = (tuple(then), tuple(otherwise))
-            if limits.level < VERSIONED_RULES and any(
-                getattr(each, "keep_ttl", False) for branch in branches for each in branch
-            ):
-                await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
+            if dispatcher.routing.map.level < LEVEL:
+                writes = (each for each in chain(*branches) if isinstance(each, Write))
+                await require_support(dispatcher, deadline_s, map(to_mutation, writes))
             keys = transaction.keys()
             if len(set(map(dispatcher.partition_of, set(keys)))) > 1:
                 return await transact_across_partitions(

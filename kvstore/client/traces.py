@@ -17,22 +17,12 @@ from kvstore.client.dispatch.traced import (
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import IsSuspected
 from kvstore.errors import KVStoreError
-from kvstore.operations.operation import Write
+from kvstore.operations.operation import WRITE_TYPES, Write, method_name
 
 _TRACED_METHODS: Final = (
     *("get", "get_record", "read", "ttl", "get_many", "get_many_records", "count", "wait_for"),
-    *(
-        "put",
-        "delete",
-        "increment",
-        "append",
-        "touch",
-        "apply",
-        "put_many",
-        "delete_many",
-        "delete_range",
-        "exists",
-    ),
+    *map(method_name, WRITE_TYPES),
+    *("apply", "put_many", "delete_many", "delete_range", "exists"),
     *("transaction", "run", "update", "_renew"),
 )
 _BATCH_METHODS: Final = ("get_many", "get_many_records", "put_many", "delete_many")
@@ -140,7 +130,7 @@ class ClientTraces:
         if parent.is_valid and not parent.trace_flags.sampled:
             return None  # the parent span is not sampled
         if isinstance(first_argument, Write):
-            name = type(first_argument).__name__.lower()
+            name = method_name(type(first_argument))
         attributes: dict[str, str | int] = {"db.system.name": "kvstore", "db.operation.name": name}
         if name in _BATCH_METHODS and isinstance(first_argument, Sized):
             attributes["db.operation.batch.size"] = len(first_argument)

@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Protocol, TypeVar
 
 from kvstore.codec.scan import prefix_end
-from kvstore.operations import Append, Delete, Increment, Put, Touch
 from kvstore.operations.arguments import UNSET, check_conditions
+from kvstore.operations.operation import WRITE_TYPES
 from kvstore.operations.warning import warn
 
 T = TypeVar("T")
@@ -146,7 +146,7 @@ class UsageChecks:
         """Checks the writes in lists of operations."""
         if self.held or self.attempts:
             for each in (one for part in parts for one in _listed(part)):
-                if isinstance(each, Put | Delete | Increment | Append | Touch):
+                if isinstance(each, WRITE_TYPES):
                     self.writes(call, (each.key,), own)
 
     def range(self, call: str, prefix: object, start: object, end: object) -> None:

@@ -7,6 +7,7 @@ from typing import Final
 
 from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL, VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap, upgrade_advice
+from kvstore.codec.change import ACTIONS, Action
 from kvstore.errors import InvalidArgument, Unavailable
 
 KEYS_PER_READ_MAX: Final = 64
@@ -46,6 +47,13 @@ def check_versioned_rules(level: int, feature: str, cluster_map: ClusterMap | No
     if level < VERSIONED_RULES:
         advice = upgrade_advice(cluster_map)
         raise Unavailable(f"{feature} needs release 0.3.0 on all nodes: {advice}")
+
+
+def check_action(level: int, action: Action) -> None:
+    """Raises Unavailable if the cluster's feature `level` does not allow `action`."""
+    if level < ACTIONS[action].level:
+        word = action.name.lower()
+        raise Unavailable(f"{word} needs a newer release on all nodes: finish the upgrade first")
 
 
 def check_large_transactions(level: int) -> None:

@@ -20,12 +20,10 @@ from kvstore.local.proxy import ConnectionFilter
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType
 from kvstore.net.http2.headers import HeaderBlockReader
+from kvstore.operations.operation import WRITE_RPCS
 
 _BATCH: Final = "/kvstore.v1.KV/Batch"
-_PLAIN_WRITES: Final = frozenset(
-    f"/kvstore.v1.KV/{method}"
-    for method in ("Put", "Delete", "Increment", "Append", "Touch", "Transaction")
-)
+_PLAIN_WRITES: Final = frozenset((*WRITE_RPCS, "/kvstore.v1.KV/Transaction"))
 _MESSAGE_AT: Final = 5
 """A gRPC message follows a compression flag and its length."""
 

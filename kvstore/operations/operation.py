@@ -1,14 +1,16 @@
 """Single-key operations: their arguments, validation, encoding and results.
 
-To add an operation, add its class here and its method to `AsyncClient`. If nodes need new behaviour
-for it, also add an `Action` in codec/change.py.
+An operation is declared by its class and its entry in `Operation`. The plain RPCs, traces, usage
+checks and generated code derive their lists from that. CONTRIBUTING.md has the whole recipe.
 """
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, ClassVar, Final, Generic, TypeVar, get_args
 
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import (
@@ -88,6 +90,8 @@ class Write(ABC, Generic[R]):
     __slots__ = ()
 
     key: bytes | str
+    _result_name: ClassVar[str]
+    """The field that holds the result, in the RPC's response and in the command's JSON."""
 
     @abstractmethod
     def _change(self, fence: Fence | None) -> Mutation:
@@ -137,6 +141,8 @@ class Put(_ConditionalWrite[int | PutResult]):
     keep_ttl: bool = field(default=False, kw_only=True)
     """Whether an existing key keeps its expiry, so that `ttl` applies only to a new key."""
 
+    _result_name = "revision"
+
     def _change(self, fence: Fence | None) -> Mutation:
         if_revision = optional_revision("if_revision", self.if_revision)
         if_value = optional_bytes("if_value", self.if_value)
@@ -169,6 +175,8 @@ class Delete(_ConditionalWrite[bool | DeleteResult]):
     if_value: bytes | str | Unset = field(default=UNSET, kw_only=True)
     return_previous: bool = field(default=False, kw_only=True)
 
+    _result_name = "deleted"
+
     def _change(self, fence: Fence | None) -> Mutation:
         return Mutation(
             Action.DELETE,
@@ -197,6 +205,8 @@ class Increment(Write[int]):
     keep_ttl: bool = field(default=False, kw_only=True)
     """Whether an existing key keeps its expiry, so that `ttl` applies only to a new key."""
 
+    _result_name = "number"
+
     def _change(self, fence: Fence | None) -> Mutation:
         by = checked_int("by", self.by, INTEGER_MIN, INTEGER_MAX)
         initial = checked_int("initial", self.initial, INTEGER_MIN, INTEGER_MAX)
@@ -221,6 +231,8 @@ class Append(Write[int]):
     ttl: Ttl | None = None
     """The new time to live. None keeps the current expiry."""
 
+    _result_name = "length"
+
     def _change(self, fence: Fence | None) -> Mutation:
         # `encode_mutation` fills in the maximum value size once the cluster's limits are known.
         operand = append_operand(0, as_bytes("suffix", self.suffix))
@@ -239,6 +251,8 @@ class Touch(_ConditionalWrite[bool]):
     if_revision: int | Unset = field(default=UNSET, kw_only=True)
     if_value: bytes | str | Unset = field(default=UNSET, kw_only=True)
 
+    _result_name = "touched"
+
     def _change(self, fence: Fence | None) -> Mutation:
         return Mutation(
             Action.TOUCH,
@@ -253,6 +267,34 @@ class Touch(_ConditionalWrite[bool]):
 
 
 Operation = Put | Delete | Get | Increment | Append | Touch
+OPERATION_TYPES: Final[tuple[type[Any], ...]] = get_args(Operation)
+WRITE_TYPES: Final[tuple[type[Write[Any]], ...]] = tuple(
+    each for each in OPERATION_TYPES if issubclass(each, Write)
+)
+WRITE_RPCS: Final = tuple(f"/kvstore.v1.KV/{each.__name__}" for each in WRITE_TYPES)
+"""The paths of the plain RPCs that write one key."""
+
+
+def method_name(kind: type[Any]) -> str:
+    """Returns the name of an operation's class in snake case, which is the name of its methods and
+    of its fields in kv.proto."""
+    return re.sub(r"(?<!^)(?=[A-Z])", "_", kind.__name__).lower()
+
+
+def result_name(kind: type[Write[Any]]) -> str:
+    """Returns the field that holds the result of a write, such as "revision" for a put."""
+    return kind._result_name
+
+
+def one_of(kinds: Iterable[type[Any]]) -> str:
+    """Lists classes for a message, as in "a Put, Delete or Touch"."""
+    *others, last = (each.__name__ for each in kinds)
+    return f"a {', '.join(others)} or {last}"
+
+
+def not_a_write_error(given: object) -> InvalidArgument:
+    """Returns the error for an argument `operation` that is not a write."""
+    return InvalidArgument(f"operation must be {one_of(WRITE_TYPES)}, not {type(given).__name__}")
 
 
 def to_mutation(operation: Write[Any], fence: object = None) -> Mutation:

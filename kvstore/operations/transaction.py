@@ -26,12 +26,14 @@ from kvstore.codec.transaction import (
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import as_bytes, checked_revision
 from kvstore.operations.operation import (
+    OPERATION_TYPES,
     Get,
     Operation,
     Put,
     Write,
     check_fence,
     encode_mutation,
+    one_of,
     rejection_error,
     result_of,
     to_mutation,
@@ -170,14 +172,11 @@ def _encode_comparison(prefix: bytes, compare: Compare, limits: Limits) -> Compa
 
 
 def encode_operation(
-    prefix: bytes, operation: Operation, fence: Fence | None, limits: Limits
+    prefix: bytes, operation: object, fence: Fence | None, limits: Limits
 ) -> tuple[OperationKind, bytes, bytes]:
     """Returns the wire kind, key and argument of `operation`. Raises InvalidArgument."""
     if not isinstance(operation, Operation):
-        raise InvalidArgument(
-            "must be a Put, Delete, Get, Increment, Append or Touch, "
-            f"not {type(operation).__name__}"
-        )
+        raise InvalidArgument(f"must be {one_of(OPERATION_TYPES)}, not {type(operation).__name__}")
     key = prefix + as_bytes("key", operation.key)
     if isinstance(operation, Get):
         limits.check_key(key)

@@ -13,6 +13,7 @@ from kvstore.codec.tokens import (
     encode_session_token,
     encode_watch_cursor,
 )
+from kvstore.operations.operation import WRITE_TYPES, one_of
 
 Case = tuple[str, tuple[Any, ...], dict[str, Any], str]
 
@@ -206,7 +207,7 @@ CASES: Final[list[Case]] = [
         "apply",
         (Get(K),),
         {},
-        "operation must be a Put, Delete, Increment, Append or Touch, not Get",
+        f"operation must be {one_of(WRITE_TYPES)}, not Get",
     ),
     *(("transaction", ([], [Get(key)]), {}, message) for key, message in BAD_KEYS),  # type: ignore[arg-type]
     *(("transaction", ([], [Put(K, "v", ttl)]), {}, message) for ttl, message in BAD_TTLS),  # type: ignore[arg-type]

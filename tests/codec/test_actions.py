@@ -9,23 +9,21 @@ from kvstore.codec.change import (
     ACTIONS,
     Action,
     Mutation,
-    append_operand,
     apply_change,
     decode_change,
     encode_change,
-    increment_operand,
 )
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.limits import Limits
 from kvstore.errors import Unavailable
 from kvstore.service.kv.validate import check_command
-
-OPERANDS = {Action.INCREMENT: increment_operand(1, 0), Action.APPEND: append_operand(9, b"0")}
+from tests.storage.model import OPERANDS
 
 
 @pytest.mark.parametrize("action", Action)
 def test_the_row_of_an_action_agrees_with_its_effect(action):
-    change, rules = Mutation(action, OPERANDS.get(action, b"")), ACTIONS[action]
+    assert action in OPERANDS, "add its operands and its effect to tests/storage/model.py"
+    change, rules = Mutation(action, OPERANDS[action][-1]), ACTIONS[action]
     (one, after_one), (two, after_two) = apply_change(change, b"1"), apply_change(change, b"2")
     assert rules.reveals_value == (one != two)
     assert rules.frees_space == (after_one is None)

@@ -11,9 +11,11 @@ PAGE = Path(__file__).parents[2] / "docs" / "operate" / "security.md"
 
 
 def test_the_page_lists_every_rpc_with_its_required_permission() -> None:
-    rows = re.findall(r"^\| ([^|`]+) \| (`\w+\.\w+`.*) \|$", PAGE.read_text(), re.MULTILINE)
-    documented = {call: need for need, calls in rows for call in re.findall(r"`(\w+\.\w+)`", calls)}
+    rows = re.findall(r"^\| ([^|`]+) \| (`\w+\.[\w*]+`.*) \|$", PAGE.read_text(), re.MULTILINE)
+    documented = {
+        (call, need) for need, calls in rows for call in re.findall(r"`(\w+\.[\w*]+)`", calls)
+    }
     assert documented == {
-        path.rpartition(".")[2].replace("/", "."): need.value
+        (re.sub(r"^KV/.*", "KV/*", path.rpartition(".")[2]).replace("/", "."), need.value)
         for path, need in REQUIRED_CALLERS.items()
     }

@@ -10,12 +10,28 @@ from copy import copy
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from kvstore.codec.change import Action, ChangeStatus, Mutation, unpack_append, unpack_increment
+from kvstore.codec.change import (
+    Action,
+    ChangeStatus,
+    Mutation,
+    append_operand,
+    increment_operand,
+    unpack_append,
+    unpack_increment,
+)
 from kvstore.codec.record import Record
 from kvstore.codec.steps import StepStatus
 from kvstore.codec.transaction import Branch, Comparison, RangeCheck
 
 DONE, HELD = ChangeStatus.DONE, ChangeStatus.HELD
+OPERANDS = {
+    Action.PUT: [b"", b"1", b"-9", b"x"],
+    Action.DELETE: [b""],
+    Action.INCREMENT: [increment_operand(-3, 0), increment_operand(1, 0)],
+    Action.APPEND: [append_operand(6, b"12")],
+    Action.TOUCH: [b""],
+}
+"""For each action, the operands that tests draw from."""
 
 
 class Write(NamedTuple):
@@ -257,11 +273,13 @@ class Partition:
             value = (old.value if old else b"") + suffix
             if len(value) > bytes_max:
                 return ChangeStatus.TOO_LARGE
+        else:
+            assert action is Action.PUT, f"add the effect of {action.name} to this model"
         if old and change.keeps_ttl:
             expiry_ms = old.expiry_ms
         elif change.ttl_ms is not None:
             expiry_ms = self.clock_ms + change.ttl_ms
-        elif old and action in (Action.INCREMENT, Action.APPEND):
+        elif old and action not in (Action.PUT, Action.DELETE, Action.TOUCH):
             expiry_ms = old.expiry_ms
         self._make(key, value, expiry_ms, change.fence)
         return DONE

@@ -9,9 +9,7 @@ from kvstore.codec.change import (
     Action,
     Fence,
     Mutation,
-    append_operand,
     encode_change,
-    increment_operand,
 )
 from kvstore.codec.command import Floors, OperationKind, encode_floors
 from kvstore.codec.read_only import ReadOnlyChange, ReadOnlyPrefix, encode_read_only_change
@@ -31,7 +29,7 @@ from tests.storage.apply.partition import operations
 KEYS = [b"a", b"b", b"c", b"d"]
 LOCKS = [b"lock", b"lock", b"lock", b"other lock"]
 NAMES = [letter * 16 for letter in (b"T", b"U", b"V")]
-VALUES = [b"", b"1", b"-9", b"x"]
+VALUES = model.OPERANDS[Action.PUT]
 FEATURES = ["conditions", "counters", "TTLs", "fences", "transactions", "commits", "comparisons"]
 FEATURES += ["restores", "ranges", "read-only", "pieces"]
 
@@ -54,10 +52,11 @@ class OperationGenerator:
     def write(self, key=None):
         choice = self._random.choice
         key = key or choice(KEYS)
-        operands = {Action.PUT: choice(VALUES), Action.DELETE: b""}
+        operands = {Action.PUT: choice(model.OPERANDS[Action.PUT]), Action.DELETE: b""}
         if self._uses("counters"):
-            operands[Action.INCREMENT] = increment_operand(choice([-3, 1]), 0)
-            operands[Action.APPEND] = append_operand(6, b"12")
+            for action, some in model.OPERANDS.items():
+                if action not in (Action.PUT, Action.DELETE, Action.TOUCH):
+                    operands[action] = choice(some) if len(some) > 1 else some[0]
         if self._uses("TTLs"):
             operands[Action.TOUCH] = b""
         action = choice([Action.PUT, *operands])

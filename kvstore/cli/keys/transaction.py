@@ -11,7 +11,7 @@ from kvstore.cli.commands import COMMANDS, parser_of
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import ReceiptCollector, add_receipt_option
-from kvstore.cli.keys.writes import operation_of, result_name
+from kvstore.cli.keys.writes import command_name, operation_of
 from kvstore.cli.options import SHARED_DESTS, Options, Output
 from kvstore.cli.parser import Parser, argument_bytes, integer
 from kvstore.codec.record import Record
@@ -27,6 +27,7 @@ from kvstore.console.printing import (
 )
 from kvstore.errors import ConfigurationError
 from kvstore.operations import Compare, Get, Operation, OperationResult, RelationName
+from kvstore.operations.operation import result_name
 
 _SUBJECTS: Final = {
     "value": Subject.VALUE,
@@ -68,7 +69,7 @@ def add_txn(parser: Parser) -> None:
       create-revision KEY == N        mod-revision KEY == N        also with != and <
 
     operations:
-      put, append, increment, touch, delete and get, with the arguments of these commands
+      get, or a write such as put, delete or increment, with the arguments of that command
 
     examples:
       kvstore txn --if 'absent {7}/lock' --then 'put {7}/lock me --ttl 30s' --else 'get {7}/lock'
@@ -184,8 +185,7 @@ def _print_results(
         write_json({"succeeded": branch == "then", "results": results, **receipts.as_json()})
     elif options.output is Output.TABLE:
         rows = [
-            (type(each).__name__.lower(), _key_of(each), _as_bytes(result))
-            for each, result in pairs
+            (command_name(type(each)), _key_of(each), _as_bytes(result)) for each, result in pairs
         ]
         write_table(("operation", "key", "result"), rows, branch)
     else:
@@ -209,8 +209,8 @@ def _as_bytes(result: OperationResult) -> bytes:
 
 def _as_json(operation: Operation, result: OperationResult) -> dict[str, object]:
     key = _key_of(operation)
-    common: dict[str, object] = {"operation": type(operation).__name__.lower(), "key": to_json(key)}
+    common: dict[str, object] = {"operation": command_name(type(operation)), "key": to_json(key)}
     if isinstance(operation, Get):
         record = record_to_json(key, result) if isinstance(result, Record) else None
         return {**common, "record": record}
-    return {**common, result_name(operation): result}
+    return {**common, result_name(type(operation)): result}

@@ -1,11 +1,11 @@
-"""Commands that write keys: put, delete, increment, append and touch."""
+"""Commands that write keys: one for each write operation."""
 
 from __future__ import annotations
 
 import sys
 from argparse import Namespace
 from dataclasses import fields
-from typing import Any, Final
+from typing import Any
 
 from kvstore.cli.exits import ExitCode, exit_code_of, print_error, report_missing_key
 from kvstore.cli.fast.run import INPUT_BYTES_MAX
@@ -21,20 +21,11 @@ from kvstore.operations import (
     Delete,
     DeleteResult,
     Increment,
-    Operation,
     Put,
     PutResult,
     Touch,
 )
-from kvstore.operations.operation import Write
-
-_RESULT_NAMES: Final[dict[type, str]] = {
-    Put: "revision",
-    Delete: "deleted",
-    Increment: "number",
-    Append: "length",
-    Touch: "touched",
-}
+from kvstore.operations.operation import Write, method_name, result_name
 
 
 def add_put(parser: Parser) -> None:
@@ -196,7 +187,8 @@ def _write(options: Options, args: Namespace) -> int:
     elif not isinstance(result, bool):
         plain = str(result)
     with reporting_applied_write():
-        options.show({"key": args.key, result_name(operation): result, **shown}, plain, json_only)
+        name = result_name(args.operation)
+        options.show({"key": args.key, name: result, **shown}, plain, json_only)
     return report_missing_key(args.key) if result is False else ExitCode.DONE
 
 
@@ -214,7 +206,7 @@ def operation_of(
             name = "VALUE" if args.operation is Put else "SUFFIX"
             problem = f"give only one of {name}, --value and --stdin"
             problem = problem if values else f"missing argument {name!r}{missing_value_hint}"
-            command = args.operation.__name__.lower()
+            command = command_name(args.operation)
             raise ConfigurationError(f"{problem} (see kvstore {command} --help)")
         args.value = args.suffix = b"".join(values) if from_input is None else from_input
     if getattr(args, "if_absent", False) and (args.if_revision, args.if_value) != (None, None):
@@ -230,9 +222,9 @@ def operation_of(
     return args.operation(**{name: each for name, each in given.items() if name not in unset})
 
 
-def result_name(operation: Operation | Write[Any]) -> str:
-    """Returns the JSON field that holds the result of `operation`, such as "revision" for a put."""
-    return _RESULT_NAMES[type(operation)]
+def command_name(kind: type[Any]) -> str:
+    """Returns the command for the class of an operation."""
+    return method_name(kind).replace("_", "-")
 
 
 def _add_key(parser: Parser) -> None:

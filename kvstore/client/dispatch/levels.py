@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import TypeVar
 
 from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.cluster.levels import VERSIONED_RULES
-from kvstore.codec.limits import Limits, check_versioned_rules, is_value_too_large
+from kvstore.codec.change import ACTIONS, Mutation
+from kvstore.codec.limits import Limits, check_action, check_versioned_rules, is_value_too_large
 from kvstore.errors import DeadlineExceeded, InvalidArgument, Unavailable
 
 T = TypeVar("T")
@@ -21,6 +22,22 @@ async def require_versioned_rules(
     if dispatcher.routing.map.level < VERSIONED_RULES:
         await dispatcher.refresh(deadline_s)  # the upgrade may have finished since the last map
         check_versioned_rules(dispatcher.routing.map.level, feature, dispatcher.routing.map)
+
+
+async def require_support(
+    dispatcher: KeyDispatcher, deadline_s: float, changes: Iterable[Mutation]
+) -> None:
+    """Raises Unavailable unless all nodes can apply `changes`.
+
+    A node would refuse the whole command, with the writes of other callers in it. A cluster at
+    `LEVEL` supports every change, so frequent callers skip the call there.
+    """
+    for change in changes:
+        if change.keeps_ttl:
+            await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
+        if dispatcher.routing.map.level < ACTIONS[change.action].level:
+            await dispatcher.refresh(deadline_s)
+            check_action(dispatcher.routing.map.level, change.action)
 
 
 async def fresh_limits(dispatcher: KeyDispatcher, deadline_s: float) -> Limits:

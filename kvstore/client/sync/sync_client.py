@@ -825,7 +825,7 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> R:
-        """Executes one Put, Delete, Increment, Append or Touch, and returns its result.
+        """Executes one write operation, such as a Put or an Increment, and returns its result.
 
         This is equivalent to calling the method of the same name. `fence` and `receipts` work as in
         `put`.
@@ -903,7 +903,7 @@ class Client(ThreadedClient[V]):
     ) -> TransactionResult:
         """Atomically executes `then` if every comparison in `compare` holds, or else `otherwise`.
 
-        The operations are Put, Delete, Get, Increment, Append and Touch. Each sees the effects of
+        An operation is a Get, or a write such as a Put or an Increment. Each sees the effects of
         earlier ones, and readers never see a partial result. If an operation is rejected, the call
         raises its error and changes nothing. `fence` applies to every write. The result is true if
         `then` was executed.

@@ -9,7 +9,7 @@ from itertools import chain, starmap
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
-from kvstore.client.dispatch.levels import fresh_limits, require_versioned_rules
+from kvstore.client.dispatch.levels import fresh_limits, require_support, require_versioned_rules
 from kvstore.client.interrupts import is_interrupt
 from kvstore.client.lock_records import is_lock_record, without_locks
 from kvstore.client.scan.ranges import ScanRange
@@ -46,7 +46,7 @@ from kvstore.client.txn.two_phase import (
 )
 from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.cluster.ids import PartitionId
-from kvstore.cluster.levels import LARGE_TRANSACTIONS
+from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL
 from kvstore.codec.change import decode_change_result
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import is_value_too_large
@@ -63,8 +63,7 @@ from kvstore.errors import (
     KVStoreError,
     OutcomeUnknown,
 )
-from kvstore.operations import Append, Delete, Increment, Put, Touch
-from kvstore.operations.operation import Write, rejection_error
+from kvstore.operations.operation import WRITE_TYPES, Write, not_a_write_error, rejection_error
 from kvstore.operations.transaction import encode_operation
 
 if TYPE_CHECKING:
@@ -315,11 +314,8 @@ class TxnState:
     def add(self, prefix: bytes, operation: Write[Any]) -> None:
         """Buffers `operation`, whose key lacks `prefix`."""
         dispatcher, _ = self._require_open()
-        if not isinstance(operation, Put | Delete | Increment | Append | Touch):
-            raise InvalidArgument(
-                "operation must be a Put, Delete, Increment, Append or Touch, "
-                f"not {type(operation).__name__}"
-            )
+        if not isinstance(operation, WRITE_TYPES):
+            raise not_a_write_error(operation)
         limits = dispatcher.routing.limits
         self._writes.add(*encode_operation(prefix, operation, self._fence, limits), limits)
 
@@ -402,8 +398,8 @@ class TxnState:
             size = size_of(parts.values())
             large_size = size if needs_reservations(dispatcher, parts, size) else None
         deadline_s = self._context[1]
-        if self._writes.keeps_ttl:
-            await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
+        if dispatcher.routing.map.level < LEVEL:
+            await require_support(dispatcher, deadline_s, self._writes.changes())
         if dispatcher.loop.time() > deadline_s:
             raise too_slow_error()
         if large_size is None:

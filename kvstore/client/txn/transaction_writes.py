@@ -28,7 +28,7 @@ class TransactionWrites(Generic[V]):
             raise missing_call(self, name)
 
     def do(self, operation: Write[Any]) -> None:
-        """Adds a Put, Delete, Increment, Append or Touch to the transaction."""
+        """Adds a write operation, such as a Put or an Increment, to the transaction."""
         self._check_and_add("do", operation)
 
     def _check_and_add(self, call: str, operation: Write[Any]) -> None:

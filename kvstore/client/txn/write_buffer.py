@@ -91,10 +91,9 @@ class WriteBuffer:
             value = apply_change(change, value)[1]
         return setter
 
-    @property
-    def keeps_ttl(self) -> bool:
-        """Whether any write has the option `keep_ttl`."""
-        return any(change.keeps_ttl for changes in self.by_key.values() for change in changes)
+    def changes(self) -> list[Mutation]:
+        """Returns the buffered writes, grouped by key."""
+        return [change for changes in self.by_key.values() for change in changes]
 
     def _append(self, kind: OperationKind, key: bytes, argument: bytes) -> None:
         self.operations.append((kind, key, argument))

@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from enum import Enum, unique
 from typing import Final
 
+from kvstore.operations.operation import WRITE_RPCS
+
 
 @unique
 class RequiredCaller(Enum):
@@ -30,11 +32,7 @@ REQUIRED_CALLERS: Final[Mapping[str, RequiredCaller]] = {
         (
             "/kvstore.v1.KV/Batch",
             "/kvstore.v1.KV/Get",
-            "/kvstore.v1.KV/Put",
-            "/kvstore.v1.KV/Delete",
-            "/kvstore.v1.KV/Increment",
-            "/kvstore.v1.KV/Append",
-            "/kvstore.v1.KV/Touch",
+            *WRITE_RPCS,
             "/kvstore.v1.KV/Ttl",
             "/kvstore.v1.KV/GetMany",
             "/kvstore.v1.KV/Transaction",

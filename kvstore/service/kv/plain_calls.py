@@ -19,6 +19,7 @@ from kvstore.client.consistency import Receipt
 from kvstore.codec.limits import MESSAGE_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT, check_scan_bound
 from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.operations.operation import WRITE_TYPES, method_name
 from kvstore.service.kv.plain_get_put import get_response, queue_get
 from kvstore.service.kv.plain_messages import (
     compares_of,
@@ -86,14 +87,12 @@ class PlainCalls:
             return self._quota.run_once(self._write, request, context)
         return self._write(request, time_left_s(context))
 
-    delete = increment = append = touch = put
-
     async def _write(self, request: Any, timeout_s: float) -> Any:
-        kind, arguments = write_of(request)
-        write = getattr(self._caller_client(), kind.__name__.lower())
+        plain, arguments = write_of(request)
+        write = getattr(self._caller_client(), plain.name)
         receipts: list[Receipt] = []
         result = await write(**arguments, receipts=receipts, timeout_s=timeout_s)
-        response = response_for(kind, arguments["key"], result)
+        response = response_for(plain.kind, arguments["key"], result)
         for receipt in receipts:  # none if the leader's release predates receipts
             set_receipt(response.receipt, receipt)
             if isinstance(response, _WITH_INDEX):
@@ -231,6 +230,10 @@ class PlainCalls:
                 f"the keys were not counted within {left_s:.1f} s: give the call more time"
             ) from None
         return pb.CountResponse(count=count, receipts=map(receipt_message, receipts))
+
+
+for _kind in WRITE_TYPES:  # `put` serves the RPC of every write operation
+    setattr(PlainCalls, method_name(_kind), PlainCalls.put)
 
 
 def _range_of(request: pb.ScanRequest | pb.CountRequest) -> dict[str, Any]:

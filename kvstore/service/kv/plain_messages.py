@@ -7,6 +7,7 @@ needs no change here.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import MISSING, dataclass, fields
 from datetime import timedelta
 from typing import Any, Final
 
@@ -17,40 +18,56 @@ from kvstore.codec.transaction import Subject
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations import (
-    Append,
     Compare,
-    Delete,
     DeleteResult,
     Get,
-    Increment,
     Operation,
     OperationResult,
-    Put,
     PutResult,
-    Touch,
 )
+from kvstore.operations.operation import OPERATION_TYPES, method_name, result_name
 
-_OPERATIONS: Final[dict[type[Any], tuple[Any, dict[str, Any]]]] = {
-    pb.PutRequest: (Put, {"key": b"", "value": b""}),
-    pb.DeleteRequest: (Delete, {"key": b""}),
-    pb.IncrementRequest: (Increment, {"key": b""}),
-    pb.AppendRequest: (Append, {"key": b"", "suffix": b""}),
-    pb.TouchRequest: (Touch, {"key": b"", "ttl": None}),
+_ONLY_OUTSIDE_TRANSACTIONS: Final = ("if_absent", "if_revision", "if_value", "return_previous")
+"""In a transaction, comparisons and gets take the place of these options."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlainOperation:
+    """An operation, as the messages of plain calls carry it."""
+
+    kind: type[Any]
+    name: str
+    """The name of the client's method, and of the fields in `Operation` and `OperationResult`."""
+    defaults: dict[str, Any]
+    """The values of the required arguments, if protobuf omits them."""
+    transaction_fields: frozenset[str]
+    """The fields that the request may have inside a transaction."""
+    response_type: type[Any]
+    result_field: str
+
+
+def _describe(kind: type[Any]) -> PlainOperation:
+    """Matches the class of an operation with its messages in kv.proto."""
+    empty = getattr(pb, f"{kind.__name__}Request")()
+    required = [each.name for each in fields(kind) if each.default is MISSING]
+    names = ["ttl_ms" if each.name == "ttl" else each.name for each in fields(kind)]
+    return PlainOperation(
+        kind,
+        method_name(kind),
+        {name: None if name == "ttl" else getattr(empty, name) for name in required},
+        frozenset(names).difference(_ONLY_OUTSIDE_TRANSACTIONS),
+        getattr(pb, f"{kind.__name__}Response"),
+        "record" if kind is Get else result_name(kind),
+    )
+
+
+# An operation without an RPC is left out, so that nodes start, and a test names the omission.
+_BY_KIND: Final = {
+    kind: _describe(kind) for kind in OPERATION_TYPES if hasattr(pb, f"{kind.__name__}Request")
 }
-"""For each request type: its operation, and defaults for required arguments that protobuf omits."""
-_RESPONSES: Final[dict[type[Any], tuple[Any, str]]] = {
-    Get: (pb.GetResponse, "record"),
-    Put: (pb.PutResponse, "revision"),
-    Delete: (pb.DeleteResponse, "deleted"),
-    Increment: (pb.IncrementResponse, "number"),
-    Append: (pb.AppendResponse, "length"),
-    Touch: (pb.TouchResponse, "touched"),
+_BY_REQUEST: Final = {
+    getattr(pb, f"{kind.__name__}Request"): each for kind, each in _BY_KIND.items()
 }
-"""For each operation: the response, and the field that has the result."""
-_TRANSACTION_FIELDS: Final = frozenset(
-    {"key", "value", "by", "initial", "suffix", "ttl_ms", "keep_ttl"}
-)
-"""The fields that an operation may have inside a transaction."""
 _STALENESS_MS_MAX: Final = int(STALENESS_S_MAX * 1000)
 _RELATIONS: Final = {
     pb.Comparison.RELATION_EQUAL: "==",
@@ -73,21 +90,21 @@ _LEVELS: Final = {
 # --- requests; all raise InvalidArgument
 
 
-def write_of(request: Any) -> tuple[Any, dict[str, Any]]:
-    """Returns the class of the write operation that `request` describes, and its arguments.
+def write_of(request: Any) -> tuple[PlainOperation, dict[str, Any]]:
+    """Returns the write operation that `request` describes, and its arguments.
 
-    The client has a method named after that class, which takes the same arguments. The
-    arguments may include a `fence`, which only the method accepts.
+    The operation's class and the client's method take the same arguments, except for a `fence`,
+    which only the method accepts.
     """
-    kind, defaults = _OPERATIONS[type(request)]
-    arguments = defaults.copy()
+    plain = _BY_REQUEST[type(request)]
+    arguments = plain.defaults.copy()
     for field, value in request.ListFields():
         name = field.name
         if name == "ttl_ms":
             arguments["ttl"] = _ttl_of(value)
         else:
             arguments[name] = Fence(value.lock, value.token) if name == "fence" else value
-    return kind, arguments
+    return plain, arguments
 
 
 def _ttl_of(ttl_ms: int) -> timedelta:
@@ -118,13 +135,14 @@ def _operation_of(message: pb.Operation) -> Operation:
     if which is None:
         raise InvalidArgument("names no operation")
     request = getattr(message, which)
+    allowed = _BY_REQUEST[type(request)].transaction_fields
     for field, _ in request.ListFields():
-        if field.name not in _TRANSACTION_FIELDS:
+        if field.name not in allowed:
             raise InvalidArgument(f"{field.name} is not supported in a transaction")
     if which == "get":
         return Get(request.key)
-    kind, arguments = write_of(request)
-    operation: Operation = kind(**arguments)
+    plain, arguments = write_of(request)
+    operation: Operation = plain.kind(**arguments)
     return operation
 
 
@@ -172,8 +190,8 @@ def response_for(
     kind: type[Any], key: bytes | str, result: OperationResult | PutResult | DeleteResult
 ) -> Any:
     """Builds the response for the result of an operation of the class `kind` on `key`."""
-    response_type, name = _RESPONSES[kind]
-    response = response_type()
+    plain = _BY_KIND[kind]
+    response, name = plain.response_type(), plain.result_field
     if kind is not Get and result is not None:  # across partitions, a put has no revision yet
         setattr(response, name, getattr(result, name, result))
     record = result if isinstance(result, Record) else getattr(result, "previous", None)
@@ -189,7 +207,7 @@ def result_messages(
     """Converts the results of a transaction's operations to messages."""
     return [
         pb.OperationResult(
-            **{type(each).__name__.lower(): response_for(type(each), each.key, result)}
+            **{_BY_KIND[type(each)].name: response_for(type(each), each.key, result)}
         )
         for each, result in zip(operations, results, strict=True)
     ]

@@ -14,7 +14,6 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.levels import ELASTIC, FENCING_ACQUIRE, LARGE_TRANSACTIONS
 from kvstore.codec.byteslist import CodecError, decode_list
 from kvstore.codec.change import (
-    ACTIONS,
     INTEGER_MAX,
     OWN_REVISION,
     Action,
@@ -35,6 +34,7 @@ from kvstore.codec.limits import (
     RAISE_LIMIT,
     SECTION_OPERATIONS_MAX,
     Limits,
+    check_action,
     check_large_transactions,
     check_versioned_rules,
 )
@@ -216,9 +216,7 @@ def _check_transaction(
 def _check_change(change: Mutation, limits: Limits, *, may_acquire: bool = False) -> bool:
     """Checks a write with options (condition, TTL, fence and so on) against `limits`, and returns
     whether it sets a TTL."""
-    if limits.level < ACTIONS[change.action].level:
-        word = change.action.name.lower()
-        raise Unavailable(f"{word} needs a newer release on all nodes: finish the upgrade first")
+    check_action(limits.level, change.action)
     if change.action is Action.PUT:
         limits.check_value(change.operand)
     elif change.action is Action.APPEND:

@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
+from kvstore.cli.keys.writes import command_name
 from kvstore.cli.shell import completions
+from kvstore.operations.operation import OPERATION_TYPES
 from tests.client.background import BackgroundCluster
 from tests.conftest import Command, error_line
 
@@ -151,8 +153,6 @@ def test_the_shell_supports_txn_with_help_and_completion(
 
     assert offered("", "tx") == ["txn"]
     assert {"--if", "--then", "--else", "--receipt", "--help"} <= set(offered("txn", "--"))
-    assert offered("txn --then", "") == [
-        f"'{name}" for name in ("append", "delete", "get", "increment", "put", "touch")
-    ]
+    assert offered("txn --then", "") == sorted(f"'{command_name(each)}" for each in OPERATION_TYPES)
     assert offered("txn --else", '"in') == ['"increment']
     assert offered("txn --if", "'v") == ["'value", "'version"]

@@ -13,7 +13,6 @@ from kvstore.codec.change import (
     Action,
     Fence,
     Mutation,
-    append_operand,
     encode_change,
     increment_operand,
 )
@@ -35,6 +34,7 @@ from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.history import HistoryPage
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands
+from tests.storage.model import OPERANDS
 
 GROUP = GroupId(1)
 SESSIONS_MAX = 2
@@ -52,8 +52,7 @@ def changes(draw: st.DrawFn) -> bytes:
     operand = {
         Action.PUT: draw(values),
         Action.INCREMENT: increment_operand(draw(st.integers(-3, 3)), 0),
-        Action.APPEND: append_operand(6, b"12"),
-    }.get(action, b"")
+    }.get(action, OPERANDS[action][-1])
     return encode_change(
         Mutation(
             action,
