@@ -1,4 +1,9 @@
-"""Exceptions raised by the `cluster` package."""
+"""Exceptions raised by the `cluster` package, and the phrases by which messages are recognized.
+
+Within a process, tell errors apart by their type. Some errors and warnings cross the network as
+text only, so their readers look for a phrase from this module. Clients and nodes of earlier
+releases do so too: never reword a phrase that tests/compat/test_phrases.py pins.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +39,26 @@ BAD_LINKS = "its links have recently been much worse than those between the othe
 """The start of the reason why a node should not lead, if only its links are to blame."""
 UNKNOWN_TO_RECOVERY = "was recovered by nodes that did not know this one"
 """The end of the message that refuses a node whose data may be newer than the cluster's."""
+LAST_COPY = "may be the last copy"
+"""Part of the message that refuses to replace a replica whose data no other node may have."""
+STILL_HOLDS = "still holds"
+"""Part of the message that refuses to remove a node until it has been drained."""
+NODES_DIFFER = "nodes differ in"
+"""The start of every warning about nodes with different security requirements."""
+ENCRYPTED_ONLY = "takes encrypted connections only"
+"""Part of the message with which a node refuses a connection without TLS."""
+STALE_USERS = "may not know the cluster's newest users"
+"""Part of the message that a node cut off from its peers returns instead of UNAUTHENTICATED."""
+THIS_KEY = "this key"
+"""The end of a denial to which the client appends the operation's key."""
+RAISE_LIMIT = "`kvstore configure --value-bytes-max` raises the limit, up to 16MiB"
+"""The advice in every refusal of a large value."""
+UNKNOWN_SECTION = "section kind {} is not known"
+"""The start of the message that refuses a request of a later release, whose kind fills the gap."""
+WATCHES_DISABLED = "watches are disabled in this cluster"
+"""The start of the message with which a node that keeps no history refuses a watch."""
+SWITCHOVER = "switchover"
+"""Part of the reason of a read-only prefix whose keys have moved to another cluster."""
 
 
 class InvariantViolation(Exception):

@@ -101,6 +101,10 @@ class InvalidArgument(KVStoreError, ValueError):
     """An argument breaks a rule or a limit. The message names the argument, value and limit."""
 
 
+class ValueTooLarge(InvalidArgument):
+    """A refusal that a higher limit on values would have avoided."""
+
+
 class Unauthenticated(KVStoreError):
     """The caller's token or certificate is missing, invalid or revoked. Nothing was applied."""
 
@@ -252,6 +256,10 @@ class HistoryGone(KVStoreError):
     Either the watch fell too far behind, or the cluster's data was rolled back to before the
     watch's position. Start over with `snapshot_and_watch`.
     """
+
+
+class HistoryRolledBack(HistoryGone):
+    """A watch's position is ahead of its partition, so the cluster's data were rolled back."""
 
 
 class ClientClosed(KVStoreError):

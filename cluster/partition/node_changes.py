@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from kvstore.cluster.errors import LAST_COPY, STILL_HOLDS
 from kvstore.cluster.ids import MemberId, NodeId, ReplicaId, member_of, replica_of
 from kvstore.cluster.partition.effects import MetaResult, changed, refused, unchanged
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
@@ -211,7 +212,7 @@ def _why_needed(state: ClusterMap, node: NodeInfo) -> str:
     """Returns why the cluster still needs `node`, or "" if it does not."""
     held = state.partitions_of(node.replica)
     if held:
-        return f"it still holds {len(held)} partitions, such as {held[0]}"
+        return f"it {STILL_HOLDS} {len(held)} partitions, such as {held[0]}"
     if node.replica in state.voters:
         return "it still votes in the meta group"
     return "" if node.is_draining else _why_too_few_nodes(state, node)
@@ -263,8 +264,7 @@ def why_data_is_needed(state: ClusterMap, replica: ReplicaId) -> str:
         count = min(len(group) for group in (info.replicas, old) if replica in group)
         if not _tolerates_one_failure(count):
             return (
-                f"partition {partition} has {count} replicas: what this node has of it may be the"
-                " last copy"
+                f"partition {partition} has {count} replicas: what this node has of it {LAST_COPY}"
             )
     return ""
 

@@ -28,6 +28,7 @@ from kvstore.client.scan.scan import AsyncScan, begin_scan, close_views, key_and
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.client.transport.connection import IsSuspected, never_suspected
 from kvstore.client.values import ByKey, V, record_of
+from kvstore.cluster.errors import UNKNOWN_SECTION
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.security.tls import Tls
@@ -283,7 +284,7 @@ class AsyncReader(ClientBase[V]):
         try:
             found, _ = await self._read_at_level(full, TtlReads, 0, timeout_s)
         except InvalidArgument as problem:
-            if f"section kind {TtlReads.wire_kind} is not known" in str(problem):
+            if UNKNOWN_SECTION.format(TtlReads.wire_kind) in str(problem):
                 raise Unavailable(
                     f"key {key!r} is led by a node of an earlier release, which does not report"
                     f" remaining TTLs: upgrade the nodes"

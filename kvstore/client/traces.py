@@ -16,7 +16,7 @@ from kvstore.client.dispatch.traced import (
 )
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import IsSuspected
-from kvstore.errors import KVStoreError
+from kvstore.errors import InvalidArgument, KVStoreError, ValueTooLarge
 from kvstore.operations.operation import WRITE_TYPES, Write, method_name
 
 _TRACED_METHODS: Final = (
@@ -145,7 +145,8 @@ class ClientTraces:
                 yield
         except BaseException as problem:
             # Omit the message, which may contain keys.
-            span.set_attribute("error.type", type(problem).__qualname__)
+            kind = InvalidArgument if isinstance(problem, ValueTooLarge) else type(problem)
+            span.set_attribute("error.type", kind.__qualname__)  # a public name
             if isinstance(problem, KVStoreError):
                 span.set_attribute("kvstore.outcome", problem.outcome.value)
             span.set_status(self._api.StatusCode.ERROR)

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL, VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap, upgrade_advice
 from kvstore.codec.change import ACTIONS, Action
-from kvstore.errors import InvalidArgument, Unavailable
+from kvstore.errors import InvalidArgument, Unavailable, ValueTooLarge
 
 KEYS_PER_READ_MAX: Final = 64
 KEY_BYTES_MAX: Final = 4096
@@ -16,19 +17,12 @@ RANGE_BOUND_BYTES_MAX: Final = 2 * KEY_BYTES_MAX
 """The size limit of the start, end or prefix of a scan."""
 VALUE_BYTES_MAX_DEFAULT: Final = 1 << 20
 VALUE_BYTES_MAX_CEILING: Final = 16 << 20
-RAISE_LIMIT: Final = "`kvstore configure --value-bytes-max` raises the limit, up to 16MiB"
-"""The advice in every refusal of a large value."""
 _BATCH_BYTES_MIN: Final = 4 << 20
 _CALL_BYTES: Final = 12 << 20
 MESSAGE_BYTES_MAX: Final = 64 << 20
 """The maximum gRPC message size, large enough for the largest batch and its framing."""
 SECTION_OPERATIONS_MAX: Final = 16_384
 """The limit on the keys that one section reads, and on a command's weight (codec/weight.py)."""
-
-
-def is_value_too_large(problem: BaseException | None) -> bool:
-    """Returns whether `problem` is a refusal that a higher limit on values would have avoided."""
-    return isinstance(problem, InvalidArgument) and RAISE_LIMIT in str(problem)
 
 
 def check_scan_bound(name: str, bound: bytes) -> None:
@@ -105,6 +99,6 @@ class Limits:
     def check_value(self, value: bytes, name: str = "value") -> None:
         """Raises InvalidArgument when `value` has more than value_bytes_max bytes."""
         if len(value) > self.value_bytes_max:
-            raise InvalidArgument(
+            raise ValueTooLarge(
                 f"{name} has {len(value)} bytes; the limit is {self.value_bytes_max}; {RAISE_LIMIT}"
             )

@@ -19,6 +19,7 @@ from typing import Final
 import structlog
 
 from kvstore.client.transport.channel import STATUS, call_once
+from kvstore.cluster.errors import ENCRYPTED_ONLY
 from kvstore.cluster.ids import META_GROUP, Index, NodeId, ReplicaId
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -33,8 +34,6 @@ from kvstore.security.requirements import SecurityRequirements, effective_requir
 
 _TIMEOUT_S: Final = 1.0
 _RETRY_S: Final = 0.25
-_TLS_ONLY_MESSAGE: Final = "takes encrypted connections only"
-"""Part of the error with which a node, even of release 0.2.0, refuses an unencrypted connection."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -160,9 +159,7 @@ class SecurityInheritance:
             channel = self._dependencies.open_channel(address)
             status = await call_once(channel, STATUS, pb.StatusRequest(), _TIMEOUT_S)
         except CallFailed as error:
-            return (
-                SecurityRequirements(tls="required") if _TLS_ONLY_MESSAGE in error.details else None
-            )
+            return SecurityRequirements(tls="required") if ENCRYPTED_ONLY in error.details else None
         cluster_id = self._identity.cluster_id
         if cluster_id and status.cluster_id not in ("", cluster_id):
             return None

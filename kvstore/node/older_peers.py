@@ -9,18 +9,16 @@ import asyncio
 from typing import Final
 
 from kvstore.client.transport.channel import STATUS, call_once
+from kvstore.cluster.errors import NODES_DIFFER, STALE_USERS
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.peers import Peers
-from kvstore.security.requirements import NODES_DIFFER
 
 _TIMEOUT_S: Final = 1.0
 _PROBE_INTERVAL_S: Final = 1.0
-_STALE_USERS_MESSAGE: Final = "may not know the cluster's newest users"
-"""Part of the error that a node cut off from its peers returns instead of UNAUTHENTICATED."""
 
 
 async def requires_auth(dependencies: NodeDependencies, address: str) -> bool | None:
@@ -33,7 +31,7 @@ async def requires_auth(dependencies: NodeDependencies, address: str) -> bool | 
             dependencies.open_channel_for("")(address), STATUS, pb.StatusRequest(), _TIMEOUT_S
         )
     except CallFailed as error:
-        is_refused = error.code is Code.UNAUTHENTICATED or _STALE_USERS_MESSAGE in error.details
+        is_refused = error.code is Code.UNAUTHENTICATED or STALE_USERS in error.details
         return True if is_refused else None
     return False
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final, Generic, TypeVar, get_args
 
+from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import (
     INTEGER_MAX,
@@ -28,7 +29,7 @@ from kvstore.codec.change import (
     unpack_append,
 )
 from kvstore.codec.command import OperationKind
-from kvstore.codec.limits import RAISE_LIMIT, Limits
+from kvstore.codec.limits import Limits
 from kvstore.codec.record import Record, decode_record
 from kvstore.errors import (
     CounterOverflow,
@@ -38,6 +39,7 @@ from kvstore.errors import (
     NotANumber,
     OutcomeUnknown,
     ResourceExhausted,
+    ValueTooLarge,
     condition_failed,
 )
 from kvstore.operations.arguments import (
@@ -411,7 +413,7 @@ def rejection_error(what: str, result: ChangeResult) -> KVStoreError:
                 number,
             )
         case ChangeStatus.TOO_LARGE:
-            return InvalidArgument(
+            return ValueTooLarge(
                 f"{what}: the value would have {number} bytes, more than the cluster's limit for "
                 f"values; nothing was changed; {RAISE_LIMIT}"
             )

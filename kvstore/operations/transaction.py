@@ -150,7 +150,7 @@ def _encode_each(name: str, parts: Sequence[P], encode: Callable[[P], E]) -> lis
         try:
             done.append(encode(each))
         except InvalidArgument as problem:
-            raise InvalidArgument(f"{name}[{position}]: {problem}") from problem
+            raise type(problem)(f"{name}[{position}]: {problem}") from problem
     return done
 
 

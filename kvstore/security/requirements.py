@@ -7,13 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
 
 from kvstore.errors import ConfigurationError
-
-NODES_DIFFER: Final = "nodes differ in"
-"""The prefix of every warning that nodes have different requirements, including a node's warning
-about itself."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import ssl
 
+from kvstore.cluster.errors import ENCRYPTED_ONLY
+
 TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Final
@@ -14,7 +16,7 @@ NO_TLS: Final = (
 )
 """Reported by a client whose node does not use TLS."""
 TLS_ONLY: Final = (
-    "this node takes encrypted connections only: give --tls-ca FILE (or KVSTORE_TLS_CA; in Python,"
+    f"this node {ENCRYPTED_ONLY}: give --tls-ca FILE (or KVSTORE_TLS_CA; in Python,"
     " tls=Tls(ca=FILE))"
 )
 """Sent by a node to a client that does not use TLS."""

@@ -32,8 +32,8 @@ from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
+from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.cluster.partition.map import ClusterSettings
-from kvstore.codec.limits import RAISE_LIMIT
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.text import to_json
 from kvstore.console.printing import json_line, print_message, reporting_applied_write, shortened

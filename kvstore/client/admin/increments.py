@@ -39,10 +39,11 @@ from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.snapshot import AsyncSnapshot
 from kvstore.client.snapshot.views import CALLS_MAX, KEYS_AT_ONCE, SnapshotViews
 from kvstore.client.values import value_of
+from kvstore.client.watch.poll import BEGIN_AGAIN
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import Record, decode_record
-from kvstore.errors import HistoryGone
+from kvstore.errors import HistoryGone, HistoryRolledBack
 
 
 class Entry(NamedTuple):
@@ -231,8 +232,8 @@ class Increments:
             await self._changed.catch_up(revisions)
         except HistoryGone as problem:
             await self._require_same_history()
-            reason = str(problem).removesuffix(". Begin again with snapshot_and_watch")
-            if reason.endswith("rolled back"):  # new writes may have hidden that by now
+            reason = str(problem).removesuffix(BEGIN_AGAIN)
+            if isinstance(problem, HistoryRolledBack):  # new writes may have hidden that by now
                 raise SourceWentBack(f"the source was rolled back: {reason}") from None
             raise HistoryGone(reason) from None
 

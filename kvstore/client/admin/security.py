@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from kvstore.security.requirements import NODES_DIFFER
+from kvstore.cluster.errors import NODES_DIFFER
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus

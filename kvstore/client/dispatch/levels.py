@@ -9,8 +9,8 @@ from typing import TypeVar
 from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.change import ACTIONS, Mutation
-from kvstore.codec.limits import Limits, check_action, check_versioned_rules, is_value_too_large
-from kvstore.errors import DeadlineExceeded, InvalidArgument, Unavailable
+from kvstore.codec.limits import Limits, check_action, check_versioned_rules
+from kvstore.errors import DeadlineExceeded, Unavailable, ValueTooLarge
 
 T = TypeVar("T")
 
@@ -54,7 +54,7 @@ async def within_limits(
     known = dispatcher.routing.limits
     try:
         return await write(known)
-    except InvalidArgument as problem:
-        if not is_value_too_large(problem) or await fresh_limits(dispatcher, deadline_s) == known:
+    except ValueTooLarge:
+        if await fresh_limits(dispatcher, deadline_s) == known:
             raise
     return await write(dispatcher.routing.limits)

@@ -36,7 +36,7 @@ from kvstore.client.dispatch.read_sections import IndexScans, StaleReads
 from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
 from kvstore.client.dispatch.write_queue import WriteQueue
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
-from kvstore.cluster.errors import NO_MAJORITY_ADVICE
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE, THIS_KEY
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.byteslist import CodecError, decode_positions
 from kvstore.codec.results import CommandOutcome, Refusal
@@ -313,7 +313,7 @@ class RetryingLane(HedgingLane):
                 future = section.futures[position]
                 if not future.done():
                     message = reasons[min(rank, len(reasons) - 1)]
-                    named = f": {section.keys[position]!r}" if message.endswith("this key") else ""
+                    named = f": {section.keys[position]!r}" if message.endswith(THIS_KEY) else ""
                     future.set_exception(PermissionDenied(f"{message}{named}"))
             queue.settle(section)
             queue.requeue(section.without(denied))

@@ -7,6 +7,7 @@ from enum import Enum, auto, unique
 from random import Random
 from typing import Final
 
+from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -19,6 +20,7 @@ from kvstore.errors import (
     ScanExpired,
     Unauthenticated,
     Unavailable,
+    ValueTooLarge,
 )
 from kvstore.net.status import (
     OUTCOME_KEY,
@@ -81,7 +83,7 @@ class AttemptFailure:
         """Returns the error for operations that were definitely not applied. Callers get it at once
         if the failure is final, and otherwise at their deadline."""
         if self.verdict is RetryVerdict.INVALID:
-            return InvalidArgument(self.detail)
+            return _invalid_argument(self.detail)
         if self.verdict is RetryVerdict.EXPIRED:
             return ScanExpired(self.detail)
         if self.verdict is RetryVerdict.STRANGER:
@@ -115,6 +117,13 @@ _AUTH_VERDICTS: Final = {
     PERMISSION_DENIED_REASON: RetryVerdict.DENIED,
 }
 """The verdict for each reason that a node gives for denying access."""
+
+
+def _invalid_argument(detail: str) -> InvalidArgument:
+    """Returns the error for a request that a node has refused as invalid."""
+    if RAISE_LIMIT in detail:
+        return ValueTooLarge(detail)
+    return InvalidArgument(detail)
 
 
 def classify_error(error: BaseException, where: str = "") -> AttemptFailure:

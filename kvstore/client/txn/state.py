@@ -49,7 +49,6 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL
 from kvstore.codec.change import decode_change_result
 from kvstore.codec.command import OperationKind
-from kvstore.codec.limits import is_value_too_large
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
     KEYS_END,
@@ -62,6 +61,7 @@ from kvstore.errors import (
     InvalidArgument,
     KVStoreError,
     OutcomeUnknown,
+    ValueTooLarge,
 )
 from kvstore.operations.operation import WRITE_TYPES, Write, not_a_write_error, rejection_error
 from kvstore.operations.transaction import encode_operation
@@ -158,7 +158,7 @@ class TxnState:
 
     async def has_limit_risen(self, problem: BaseException | None) -> bool:
         """Returns whether `problem` refuses a value under a limit that has since risen."""
-        if self._dispatcher is None or not is_value_too_large(problem):
+        if self._dispatcher is None or not isinstance(problem, ValueTooLarge):
             return False
         return await fresh_limits(self._dispatcher, self._deadline.end_s) != self._first_limits
 

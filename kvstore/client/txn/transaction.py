@@ -14,7 +14,7 @@ from kvstore.client.txn.state import TxnState
 from kvstore.client.txn.transaction_writes import TransactionWrites
 from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.record import Record
-from kvstore.errors import InvalidArgument
+from kvstore.errors import InvalidArgument, ValueTooLarge
 from kvstore.operations.arguments import UNSET, Unset, as_bytes, checked_flag
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ class AsyncTransaction(TransactionWrites[V]):
         if kind is None:
             await self.commit()
         self._state.end()
-        if kind is InvalidArgument and await self._state.has_limit_risen(error[0]):
+        if kind is ValueTooLarge and await self._state.has_limit_risen(error[0]):
             error[0].add_note("The limit has risen meanwhile: run the transaction again.")
 
     def prefixed(self, prefix: bytes | str) -> Self:

@@ -428,7 +428,8 @@ class Feed:
                 )
                 subscription.unconfirmed.discard(response.partition)
             elif response.has_history or response.partition not in subscription.unconfirmed:
-                self._fail(subscription, history_gone_error(response.gone_reason))
+                reason, is_rolled_back = response.gone_reason, response.is_rolled_back
+                self._fail(subscription, history_gone_error(reason, is_rolled_back=is_rolled_back))
             else:
                 # A partition begins to keep a history when it is first polled.
                 self.sources.record_no_history(response.partition, response.gone_reason)

@@ -20,16 +20,17 @@ from kvstore.client.dispatch.routing import Routing
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
 from kvstore.client.transport.retry import RetryVerdict, backoff_s, classify_error
 from kvstore.client.watch.subscribers import PartitionResponse
+from kvstore.cluster.errors import WATCHES_DISABLED
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.key_ranges import KeyRange, are_within
-from kvstore.errors import HistoryGone
+from kvstore.errors import HistoryGone, HistoryRolledBack
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 
 EVENTS: Final = Method(pb.EventsRequest, pb.EventsResponse)
-WATCHES_DISABLED: Final = "watches are disabled in this cluster"
-"""In every release, a node that keeps no history begins its refusal with these words."""
+BEGIN_AGAIN: Final = ". Begin again with snapshot_and_watch"
+"""The advice that ends the error of a watch that cannot continue."""
 _OK: Final = pb.PartitionEvents.STATUS_OK
 _GONE: Final = pb.PartitionEvents.STATUS_GONE
 _REFUSALS: Final = (RetryVerdict.INVALID, RetryVerdict.STRANGER, RetryVerdict.DENIED)
@@ -408,6 +409,7 @@ class EventPoller:
     ) -> PartitionResponse:
         """Converts one partition's part of a poll response, explaining any gap in its history."""
         gone, has_history = "", reported.HasField("since_revision")
+        is_rolled_back = False
         if not has_history:
             gone = (
                 f"partition {partition} keeps no history of changes: the history is just"
@@ -418,6 +420,7 @@ class EventPoller:
             and reported.since_revision <= reported.through_revision < after
         ):
             gone = rollback_message(partition, reported.through_revision, after)
+            is_rolled_back = True
         elif reported.status == _GONE:
             gone = (
                 f"partition {partition} keeps the changes after revision"
@@ -428,7 +431,7 @@ class EventPoller:
         # Nodes of release 0.2.0 send only `through_index`, which may lag behind the events.
         applied = reported.applied_index or reported.through_index
         return PartitionResponse(
-            partition, after, reported.events, *progress, gone, has_history, applied
+            partition, after, reported.events, *progress, gone, has_history, applied, is_rolled_back
         )
 
 
@@ -440,9 +443,10 @@ def rollback_message(partition: int, revision: int, position: int) -> str:
     )
 
 
-def history_gone_error(reason: str) -> HistoryGone:
+def history_gone_error(reason: str, *, is_rolled_back: bool) -> HistoryGone:
     """Returns the error for a watch that cannot continue for `reason`."""
-    return HistoryGone(f"{reason}. Begin again with snapshot_and_watch")
+    kind = HistoryRolledBack if is_rolled_back else HistoryGone
+    return kind(f"{reason}{BEGIN_AGAIN}")
 
 
 def check_not_rolled_back(positions: Mapping[int, int], revisions: Mapping[int, int]) -> None:
@@ -450,4 +454,5 @@ def check_not_rolled_back(positions: Mapping[int, int], revisions: Mapping[int, 
     linearizable reads that began after the positions were known."""
     for partition, position in positions.items():
         if position > revisions[partition]:
-            raise history_gone_error(rollback_message(partition, revisions[partition], position))
+            reason = rollback_message(partition, revisions[partition], position)
+            raise history_gone_error(reason, is_rolled_back=True)

@@ -82,6 +82,8 @@ class PartitionResponse:
     """Whether the partition keeps any history."""
     applied_index: int = 0
     """A session that has seen this index reads nothing older than the events in `records`."""
+    is_rolled_back: bool = False
+    """Whether the events are missing because the partition is at a revision before `after`."""
 
 
 class FeedSubscriber:

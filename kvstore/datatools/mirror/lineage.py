@@ -19,6 +19,7 @@ from typing import Final
 from kvstore import AsyncClient, Fence, Fenced, PermissionDenied, ReadOnly
 from kvstore.client.admin.read_only import ReadOnlyPrefix, survey_read_only
 from kvstore.client.outcomes import gather_all
+from kvstore.cluster.errors import SWITCHOVER
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror.ownership import DECIDING, Role, overlapping
 from kvstore.datatools.mirror.sides import Warn, absent_keys
@@ -133,5 +134,5 @@ class MoveWatch:
         try:
             state = decode_state(await self._client.get(entry.owner) or b"")
         except PermissionDenied:
-            return "switchover" in entry.reason
+            return SWITCHOVER in entry.reason
         return state is not None and state.is_former_source

@@ -39,6 +39,7 @@ from kvstore import (
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.positions import Position
 from kvstore.client.admin.read_only import ReadOnlyPrefix, change_read_only, read_only_prefixes
+from kvstore.cluster.errors import SWITCHOVER
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.text import prefix_option
@@ -172,7 +173,7 @@ class Switchover:
             await self._require_free(entries)
             await self.mirror.target.require_claim()
 
-        reason = f"a switchover to {self._endpoints} is in progress"
+        reason = f"a {SWITCHOVER} to {self._endpoints} is in progress"
         self._ownership = Ownership(self._source, Role.PAUSE.entry(self._prefix, reason))
         with label_errors("source"):
             await self._ownership.take(may_pause)
@@ -403,7 +404,7 @@ class Switchover:
 
     async def _name_target(self, decision: ReadOnlyPrefix) -> None:
         """Makes the source's refusals name the target, and lets a mirror write to a standby."""
-        reason = f"a switchover has moved the keys to {self._endpoints}"
+        reason = f"a {SWITCHOVER} has moved the keys to {self._endpoints}"
         with label_errors("source"):
             is_standby = await load_state(self._source, self._prefix) is not None
             entry = (

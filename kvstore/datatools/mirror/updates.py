@@ -10,8 +10,8 @@ from typing import Final
 from kvstore import InvalidArgument, PermissionDenied, Record, Unavailable
 from kvstore.client.admin.increments import Entry, Mark
 from kvstore.client.scan.scan_part import stage_s
+from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.codec.limits import RAISE_LIMIT
 from kvstore.datatools.bulk.pairs import difference, merge_by_key
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
 from kvstore.datatools.bulk.writer import BATCH_BYTES, BATCH_KEYS

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvstore.cluster.errors import LAST_COPY
 from kvstore.errors import (
     ConfigurationError,
     CorruptionError,
@@ -111,7 +112,7 @@ class NodeProcess:
         machine = self._machine
         machine.record("refuse", type(problem).__name__)
         machine.log("refuse", str(problem))
-        is_last_copy = isinstance(problem, ConfigurationError) and "last copy" in str(problem)
+        is_last_copy = isinstance(problem, ConfigurationError) and LAST_COPY in str(problem)
         if isinstance(problem, CorruptionError) and (
             machine.has_bit_rot
             or is_scrub_report_of(machine.damage, problem)

@@ -11,6 +11,7 @@ from typing import Final
 from kvstore.client import AsyncClient
 from kvstore.client.admin.reshaping import ShapeChange
 from kvstore.client.admin.status import ClusterStatus
+from kvstore.cluster.errors import STILL_HOLDS
 from kvstore.errors import InvalidArgument, KVStoreError
 from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
@@ -164,7 +165,7 @@ class SimulatedOperator(SimulatedMachine):
             )
             if not reason:
                 break
-            if "still holds" in reason and loop.time() < until_s:
+            if STILL_HOLDS in reason and loop.time() < until_s:
                 reason = ""
                 await asyncio.sleep(_RETRY_INTERVAL_S)
         if reason:

@@ -9,6 +9,7 @@ from typing import Final
 
 from kvstore.client.admin.status_fetch import Leaders, leaders_in
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
+from kvstore.cluster.errors import LAST_COPY
 from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.partition.meta import ReplaceReplica, SetMetaVoters, why_data_is_needed
@@ -54,7 +55,7 @@ async def request_rejoin(
     identity. Raises ConfigurationError if the cluster refuses."""
     if not endpoints:
         raise ConfigurationError(
-            "it knows no other node that could have its data: what is here may be the last copy."
+            f"it knows no other node that could have its data: what is here {LAST_COPY}."
             " If the cluster has other nodes, name one with --join in place of --initial-nodes"
         )
     request = pb.RejoinRequest(

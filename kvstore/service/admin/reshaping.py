@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from kvstore.client.admin.reshaping import RESHAPE
+from kvstore.cluster.errors import STILL_HOLDS
 from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, replica_of
 from kvstore.cluster.partition.drain import check_drain, leaderless_partition
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
@@ -106,7 +107,7 @@ class ReshapeService:
             )
         if held and not is_dead:
             raise InvalidArgument(
-                f"node {name} still holds {held} partitions: kvstore node drain {name} --wait"
+                f"node {name} {STILL_HOLDS} {held} partitions: kvstore node drain {name} --wait"
                 " empties it. If it will not come back, add --dead"
             )
         if not node.is_draining:

@@ -18,6 +18,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
 
+from kvstore.cluster.errors import STALE_USERS
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import (
     InvariantViolation,
@@ -324,9 +325,7 @@ def _rights_of(caller: Caller, access: Access, cluster_map: ClusterMap | None) -
     return NODE_RIGHTS if is_ours else NO_RIGHTS
 
 
-_ACCESS_MAY_BE_STALE: Final = Unavailable(
-    "this node may not know the cluster's newest users: ask another one"
-)
+_ACCESS_MAY_BE_STALE: Final = Unavailable(f"this node {STALE_USERS}: ask another one")
 
 
 def _authorization_error(

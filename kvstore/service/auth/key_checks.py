@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from kvstore.cluster.errors import THIS_KEY
 from kvstore.codec.byteslist import encode_positions
 from kvstore.codec.change import ACTIONS, decode_change
 from kvstore.codec.command import (
@@ -79,19 +80,19 @@ def raise_if_denied(command: Command, denied: Mapping[int, MissingPermission]) -
 
     The message has one line per denied operation, in order. If there are fewer lines than
     denied operations, the last line applies to all the remaining ones. If a line ends in
-    "this key", the client appends the operation's key.
+    THIS_KEY, the client appends the operation's key.
     """
     if not denied:
         return
     key = next(iter(denied.values())).key
     if not command.kinds.translate(None, SIMPLE_KINDS):
         raise OperationsDenied(
-            list(denied), "permission denied: no write permission for this key", key
+            list(denied), f"permission denied: no write permission for {THIS_KEY}", key
         )
     lines: list[str] = []
     for missing in denied.values():
         if sum(map(len, lines)) > _LINES_CHARACTERS_MAX:
-            lines.append("this user may not use every key and lock of the operation on this key")
+            lines.append(f"this user may not use every key and lock of the operation on {THIS_KEY}")
             break
         lines.append(str(missing))
     raise OperationsDenied(list(denied), "\n".join(lines), key)
@@ -104,7 +105,7 @@ def require_read_permission(query: Sequence[bytes] | Scan, rights: Rights) -> No
         positions = rights.reads.missing(query)
         if positions:
             raise OperationsDenied(
-                positions, "this user may not read this key", query[positions[0]]
+                positions, f"this user may not read {THIS_KEY}", query[positions[0]]
             )
     elif query.view_action not in _READS_NOTHING:
         start, end = query.start, query.end

@@ -8,12 +8,13 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore.client.dispatch.traced import SPAN_BYTES, TRACED_MAX
+from kvstore.cluster.errors import STALE_USERS
 from kvstore.cluster.ids import Index, PartitionId, group_of
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.limits import MESSAGE_BYTES_MAX, Limits, check_scan_bound, is_value_too_large
+from kvstore.codec.limits import MESSAGE_BYTES_MAX, Limits, check_scan_bound
 from kvstore.codec.read_level import decode_level_read, split_bound
 from kvstore.codec.scan import Scan, ViewAction, decode_scan
-from kvstore.errors import InvalidArgument, Unavailable
+from kvstore.errors import InvalidArgument, Unavailable, ValueTooLarge
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.host import Host
 from kvstore.replica.requests import (
@@ -69,7 +70,7 @@ _SCAN: Final = int(pb.SECTION_KIND_SCAN)
 _STEP_BYTES: Final = 64 << 10
 
 _ACCESS_MAY_BE_STALE: Final = SectionResult(
-    SectionStatus.UNAVAILABLE, detail="this node may not know the cluster's newest users"
+    SectionStatus.UNAVAILABLE, detail=f"this node {STALE_USERS}"
 )
 _RESPONSE_FULL: Final = (
     "the node has no memory for this result, or the response is full; retry later"
@@ -247,7 +248,8 @@ def error_result(host: Host, problem: Exception, has_older_map: bool) -> Section
     """
     if isinstance(problem, OperationsDenied):
         return _denial_result(host, problem)
-    may_pass = isinstance(problem, Unavailable) or (has_older_map and is_value_too_large(problem))
+    limit_may_rise = has_older_map and isinstance(problem, ValueTooLarge)
+    may_pass = isinstance(problem, Unavailable) or limit_may_rise
     status = SectionStatus.UNAVAILABLE if may_pass else SectionStatus.INVALID
     return SectionResult(status, detail=str(problem))
 

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
-from kvstore.client.watch.poll import WATCHES_DISABLED
 from kvstore.cluster import levels
+from kvstore.cluster.errors import WATCHES_DISABLED
 from kvstore.cluster.ids import GroupId, PartitionId, group_of
 from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.key_ranges import KeyRange

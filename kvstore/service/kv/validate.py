@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from kvstore.cluster.errors import RAISE_LIMIT, UNKNOWN_SECTION
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.levels import ELASTIC, FENCING_ACQUIRE, LARGE_TRANSACTIONS
 from kvstore.codec.byteslist import CodecError, decode_list
@@ -31,7 +32,6 @@ from kvstore.codec.command import (
     decode_command,
 )
 from kvstore.codec.limits import (
-    RAISE_LIMIT,
     SECTION_OPERATIONS_MAX,
     Limits,
     check_action,
@@ -51,7 +51,7 @@ from kvstore.codec.steps import (
     is_timed_operation,
 )
 from kvstore.codec.transaction import PartitionTransaction, Subject, decode_transaction
-from kvstore.errors import InvalidArgument, Unavailable
+from kvstore.errors import InvalidArgument, Unavailable, ValueTooLarge
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 
 # Plain numbers, because they are compared for every operation.
@@ -80,7 +80,7 @@ def check_command(body: bytes, partition: PartitionId, partitions: int, limits: 
 def decode_client_command(body: bytes, limits: Limits) -> Command:
     """Decodes a command, and checks its size and its header."""
     if len(body) > limits.batch_bytes_max:
-        raise InvalidArgument(
+        raise ValueTooLarge(
             f"a partition's section has {len(body)} bytes; the limit is {limits.batch_bytes_max};"
             f" {RAISE_LIMIT}"
         )
@@ -223,7 +223,7 @@ def _check_change(change: Mutation, limits: Limits, *, may_acquire: bool = False
         bytes_max, suffix = unpack_append(change.operand)
         limits.check_value(suffix)
         if bytes_max > limits.value_bytes_max:
-            raise InvalidArgument(
+            raise ValueTooLarge(
                 f"an append may make a value of {bytes_max} bytes; "
                 f"the limit is {limits.value_bytes_max}; {RAISE_LIMIT}"
             )
@@ -250,7 +250,7 @@ def decode_read_query(kind: int, body: bytes, limits: Limits) -> list[bytes] | S
     if kind == pb.SECTION_KIND_SCAN:
         return decode_scan(body)
     if kind not in (pb.SECTION_KIND_READ, pb.SECTION_KIND_LIFETIMES):
-        raise InvalidArgument(f"section kind {kind} is not known here")
+        raise InvalidArgument(f"{UNKNOWN_SECTION.format(kind)} here")
     return decode_read_keys(body, limits)
 
 

@@ -16,7 +16,7 @@ from kvstore import AsyncClient, ClusterReplaced, HistoryGone, InvalidArgument, 
 from kvstore.client.dispatch import routing
 from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot
-from kvstore.client.watch.poll import WATCHES_DISABLED
+from kvstore.cluster.errors import WATCHES_DISABLED
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.cache.test_near_cache import cached
 from tests.client.fake_cluster import FakeCluster, FakeNode, abort

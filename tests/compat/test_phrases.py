@@ -1,0 +1,30 @@
+"""Released clients and nodes recognize some messages by a phrase, which therefore never changes."""
+
+import pytest
+
+from kvstore.cluster import errors
+
+# Add a row when a reader begins to look for a phrase, and never change one.
+READ_BY_RELEASES = {
+    "BAD_LINKS": "its links have recently been much worse than those between the other nodes",
+    "ENCRYPTED_ONLY": "takes encrypted connections only",
+    "FOREIGN_DATA": "has the data of another cluster",
+    "FROZEN": "this node is frozen until `kvstore recover` has finished",
+    "NODES_DIFFER": "nodes differ in",
+    "NO_INODES": "its file system has no free inodes (df -i)",
+    "RAISE_LIMIT": "`kvstore configure --value-bytes-max` raises the limit, up to 16MiB",
+    "RECOVERED_TWICE": "the cluster was recovered twice, and has split",
+    "REJOINING": "its data are lost or damaged, and it waits for a majority to let it rejoin",
+    "REPLACED": "has replaced replica",
+    "STALE_USERS": "may not know the cluster's newest users",
+    "SWITCHOVER": "switchover",
+    "THIS_KEY": "this key",
+    "UNKNOWN_SECTION": "section kind {} is not known",
+    "UNKNOWN_TO_RECOVERY": "was recovered by nodes that did not know this one",
+    "WATCHES_DISABLED": "watches are disabled in this cluster",
+}
+
+
+@pytest.mark.parametrize(("name", "phrase"), READ_BY_RELEASES.items(), ids=READ_BY_RELEASES)
+def test_a_phrase_that_a_release_reads_keeps_its_words(name, phrase):
+    assert getattr(errors, name) == phrase
