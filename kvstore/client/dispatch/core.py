@@ -106,11 +106,12 @@ class ClientCore:
             open_channel = partial(cast("Any", open_channel), login=login)
         if metrics is not None:
             open_channel = metrics.measuring(open_channel)
-        self._make_dispatcher: Callable[..., Dispatcher] = partial(
+        self.make_dispatcher: Callable[..., Dispatcher] = partial(
             Dispatcher, self.endpoints, suspects, open_channel, make_lane=RetryingLane
         )
+        """Creates the dispatcher on the first call, and so decides how the client connects."""
         if traces is not None:
-            self._make_dispatcher = traces._connecting(self.endpoints, suspects, open_channel)
+            self.make_dispatcher = traces._connecting(self.endpoints, suspects, open_channel)
         self.dispatcher: Dispatcher | None = None
         """None until the first call."""
         self._shared: dict[type, Any] = {}
@@ -169,7 +170,7 @@ class ClientCore:
         loop = running_loop()
         deadline_s = loop.time() + self.checked_timeout_s(timeout_s)
         if self.dispatcher is None:
-            self.dispatcher = self._make_dispatcher(
+            self.dispatcher = self.make_dispatcher(
                 random=self.random,
                 inherited_session=self._inherited_session,
                 after_callers=self._after_callers,

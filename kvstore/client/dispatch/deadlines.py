@@ -26,6 +26,9 @@ GRACE_S_MAX: Final = 1.0
 """The grace period is as long as the program delayed the event loop, up to this limit."""
 EXTEND_EVERY_S: Final = 0.1
 """Idle timeouts are extended at most this often."""
+_IDLE_TIMEOUT_ATTRIBUTE: Final = "idle_timeout_s"
+"""The attribute in which the future of a page carries its idle timeout. A table of futures would
+need a callback of the event loop for each page."""
 
 
 class DeadlineTimer:
@@ -81,13 +84,12 @@ class DeadlineTimer:
 
 def set_idle_timeout(page: Future[Any], silence_s: float) -> None:
     """Leaves the request for `page` at least `silence_s` after each progress of its node."""
-    # A table of futures would need a callback of the event loop for each page.
-    page.idle_timeout_s = silence_s  # type: ignore[attr-defined]
+    setattr(page, _IDLE_TIMEOUT_ATTRIBUTE, silence_s)
 
 
 def idle_timeout_of(future: Future[Any]) -> float:
     """Returns the seconds that `set_idle_timeout` has given `future`, or 0."""
-    return float(getattr(future, "idle_timeout_s", 0.0))
+    return float(getattr(future, _IDLE_TIMEOUT_ATTRIBUTE, 0.0))
 
 
 def timeouts_until(loop: AbstractEventLoop, deadline_s: float) -> Iterator[float]:

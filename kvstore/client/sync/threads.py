@@ -279,6 +279,14 @@ class ThreadedClient(Generic[V]):
         return view
 
 
+def connect_like(client: ThreadedClient[Any], model: AsyncClient[Any]) -> None:
+    """Makes `client` connect as `model` does, with its `open_channel`. Call it before any request.
+
+    The blocking sockets of `client` go wherever its dispatcher has connected.
+    """
+    client._client._core.make_dispatcher = model._core.make_dispatcher
+
+
 def _inline_copy(client: AsyncClient[V], calls: BlockingCalls | None) -> AsyncClient[V]:
     """Returns a copy of `client` whose single-key operations block in the calling thread."""
     inline = copy(client)

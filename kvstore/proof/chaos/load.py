@@ -11,6 +11,7 @@ from random import Random
 from typing import Final, cast
 
 from kvstore.client import AsyncClient, Client
+from kvstore.client.sync.threads import connect_like
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.blocking import BLOCKING_WORKLOADS, BlockingCaller, SessionOfManyClients
@@ -86,8 +87,7 @@ class ChaosLoad:
         client: Client = Client(
             self._endpoints, timeout_s=self._timeout_s, tls=self._tls, token=self._token_of(number)
         )
-        # Client has no `open_channel`. Its own sockets go wherever its dispatcher has connected.
-        client._client._core._make_dispatcher = self.client(number=number)._core._make_dispatcher
+        connect_like(client, self.client(number=number))  # Client has no `open_channel`
         return client
 
     def start(self) -> None:
