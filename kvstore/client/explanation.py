@@ -86,7 +86,7 @@ def _describe_replica(node: NodeStatus, group: GroupStatus) -> dict[str, Any]:
     role = "leader" if leads else "follower"
     return {
         "node": name,
-        "address": node.address,
+        "address": node.address or None,
         "role": ("late" if node.is_heard else "down") if node.problem else role,
         "applied_index": (group.applied or {}).get(name),
         "lag": 0 if leads else (group.lag or {}).get(name),

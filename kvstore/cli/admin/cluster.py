@@ -317,7 +317,7 @@ def _mib(size: int | None) -> int | None:
 
 _NODE_CELLS: Final[dict[str, Callable[[NodeStatus], object]]] = {
     "node": lambda node: node.node_id,
-    "address": lambda node: node.address,
+    "address": lambda node: node.address or None,
     "state": health_state,
     "leads": lambda node: node.leads,
     "uptime": lambda node: _rounded(node.uptime_s, "s"),

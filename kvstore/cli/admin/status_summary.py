@@ -11,7 +11,6 @@ from kvstore.client.admin.health import (
     summarize_health,
     unreachable_state,
 )
-from kvstore.cluster.addresses import is_placeholder
 from kvstore.console.printing import write_line, write_table
 
 if TYPE_CHECKING:
@@ -64,7 +63,7 @@ def describe_leads(status: ClusterStatus, node: NodeStatus) -> str:
 def _cells(status: ClusterStatus, node: NodeStatus) -> tuple[object, ...]:
     return (
         node.node_id,
-        "-" if is_placeholder(node.address) else node.address,
+        node.address or "-",
         health_state(node),
         describe_leads(status, node),
         _in_units(node.data_bytes, _SIZE_UNITS),

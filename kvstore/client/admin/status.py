@@ -52,6 +52,7 @@ class NodeStatus:
     node_id: NodeId
     replica: ReplicaId
     address: str
+    """Empty if another node has taken its address, and it has not reported a new one."""
     problem: str | None = None
     """Why the node did not respond, or None if it did."""
     version: str | None = None

@@ -288,14 +288,15 @@ async def _fetch_node_status(
 def _node_status(
     node: NodeInfo, response: admin_pb2.StatusResponse | str, *, is_heard: bool
 ) -> NodeStatus:
+    address = "" if is_placeholder(node.address) else node.address
     if isinstance(response, str):
-        return NodeStatus(node.node_id, node.replica, node.address, response, is_heard=is_heard)
+        return NodeStatus(node.node_id, node.replica, address, response, is_heard=is_heard)
     reported = {name: getattr(response, name) for name in _REPORTED_FIELDS}
     reported["warnings"] = tuple(response.warnings)
     if not response.scrubs:
         reported["scrub_age_s"] = None
     leads = sum(replica.role == "leader" for replica in response.replicas)
-    return NodeStatus(node.node_id, node.replica, node.address, leads=leads, **reported)
+    return NodeStatus(node.node_id, node.replica, address, leads=leads, **reported)
 
 
 Leaders = dict[GroupId, tuple[ReplicaId, admin_pb2.ReplicaStatus]]

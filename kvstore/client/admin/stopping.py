@@ -53,7 +53,7 @@ class StopVerdict:
         """Returns the verdict as one line."""
         names = ", ".join(self.nodes) or "the zone"
         if self.is_ok:
-            return f"ok to stop {names} at {', '.join(self.addresses)}"
+            return f"ok to stop {names} at {', '.join(each or '-' for each in self.addresses)}"
         numbers = [str(partition_of(group)) for group in self.groups if group != META_GROUP]
         listed = " ".join(numbers[:_LISTED_MAX]) + (" ..." if numbers[_LISTED_MAX:] else "")
         effect = f"not ok to stop {names}: {describe_groups(self.groups)} would have no majority"

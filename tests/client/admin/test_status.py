@@ -79,3 +79,4 @@ async def test_a_node_whose_address_was_taken_is_not_reported_at_its_placeholder
     status = await fetch_status(cast("Any", Connections(None)), replace(MAP, nodes=nodes), 1.0)
     assert "no answer" in status.nodes[1].problem
     assert status.nodes[2].problem.startswith("another node has taken its address")
+    assert [node.address for node in status.nodes] == [first.address, second.address, ""]
