@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from kvstore.durable import make_directory, write_durably
 from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.local.compose import advice_for_port
 from kvstore.local.plan import HOST, free_ports, is_port_free
 from kvstore.local.processes import (
     ProcessIdentity,
@@ -78,7 +79,7 @@ class Gateway:
             if not is_port_free(HOST, port):
                 raise ConfigurationError(
                     f"port {port}, where the {self.protocol} gateway would listen, is in use: stop"
-                    f" what uses it, or choose another --{self.name}-port"
+                    f" what uses it, or choose another --{self.name}-port{advice_for_port(port)}"
                 )
             running = _launch(folder, [self.name, *flags], port, kept), port
         process, port = running

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.errors import ConfigurationError
+from kvstore.local.compose import advice_for_port
 from kvstore.local.plan import HOST, is_port_free
 from kvstore.local.processes import spawn
 from kvstore.local.state import DATA_FOLDER, LOG_FILE, LocalClusterState, LocalNode, write_state
@@ -45,7 +46,7 @@ def check_port(state: LocalClusterState, node: LocalNode) -> None:
     if not is_port_free(HOST, port):
         raise ConfigurationError(
             f"port {port}, where {node.node_id} would listen, is in use: stop what uses it, "
-            "or choose another --base-port"
+            f"or choose another --base-port{advice_for_port(port)}"
         )
 
 

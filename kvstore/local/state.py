@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from kvstore.durable import atomic_write
 from kvstore.errors import ConfigurationError
+from kvstore.local.compose import OTHER_COMMANDS
 from kvstore.local.processes import ProcessIdentity, ProcessState, state_of
 from kvstore.system.machine import home_folder
 
@@ -126,7 +127,8 @@ def read_state(folder: Path) -> LocalClusterState:
         )
     except FileNotFoundError:
         raise ConfigurationError(
-            f"there is no local cluster in {folder}: make one with `kvstore local up`"
+            f"there is no local cluster in {folder}: make one with `kvstore local up`."
+            f" {OTHER_COMMANDS}"
         ) from None
     except OSError as problem:
         raise ConfigurationError(f"{path}: {problem.strerror}") from problem

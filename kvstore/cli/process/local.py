@@ -23,7 +23,9 @@ from kvstore.cli.process.http import require_http_extra
 from kvstore.cli.progress import status_line
 from kvstore.console.printing import print_message, write, write_json, write_line, write_table
 from kvstore.errors import Unavailable
+from kvstore.local.compose import FIRST_PORT, OTHER_COMMANDS
 from kvstore.local.gateways import GATEWAYS, HTTP, REDIS, Gateway
+from kvstore.local.plan import HOST, is_port_free
 from kvstore.local.processes import ProcessState
 from kvstore.local.state import default_folder, has_cluster
 from kvstore.parsing.values import split_list
@@ -80,7 +82,7 @@ def _up(options: Options, args: Namespace) -> None:
         require_http_extra()
     folder, port, size = _folder(args), args.base_port, args.value_bytes_max
     if port is None and not has_cluster(folder):
-        port = 7001
+        port = FIRST_PORT
     zones = split_list(args.zones or "")
     node_settings = {
         f"n{number}": {"zone": zone}
@@ -326,8 +328,12 @@ def add_down(parser: Parser) -> None:
 
 
 def _down(_options: Options, args: Namespace) -> None:
-    attach(args).down(delete_data=args.delete_data)
+    cluster = attach(args)
+    has_first_port = f"{HOST}:{FIRST_PORT}" in cluster.addresses.values()
+    cluster.down(delete_data=args.delete_data)
     print_message("the cluster is down" + ("; its data is deleted" if args.delete_data else ""))
+    if has_first_port and not is_port_free(HOST, FIRST_PORT):
+        print_message(f"another program still listens on port {FIRST_PORT}. {OTHER_COMMANDS}")
 
 
 def add_node_name(parser: Parser) -> None:
