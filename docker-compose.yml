@@ -10,7 +10,7 @@
 # it falls back to each node's published port.
 
 x-node: &node
-  image: kvstore
+  image: ${KVSTORE_IMAGE:-kvstore}
   pull_policy: never
   init: true
   restart: unless-stopped
@@ -64,7 +64,8 @@ services:
     stop_grace_period: 130s
     ports: ["127.0.0.1:${KVSTORE_REDIS_PORT:-6379}:6379"]
     networks: [cluster]
-    healthcheck: {disable: true} # the image's check is for nodes
+    # The image's check is for nodes. A gateway is healthy once it listens.
+    healthcheck: {test: [CMD, bash, -c, ": </dev/tcp/127.0.0.1/6379"], interval: 3s}
   http:
     <<: *node
     profiles: [http]
@@ -72,7 +73,7 @@ services:
     environment: {KVSTORE_ENDPOINTS: *endpoints}
     ports: ["127.0.0.1:${KVSTORE_HTTP_PORT:-7080}:7080"]
     networks: [cluster]
-    healthcheck: {disable: true}
+    healthcheck: {test: [CMD, bash, -c, ": </dev/tcp/127.0.0.1/7080"], interval: 3s}
   backup:
     <<: *node
     profiles: [backup]

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Runs the Compose cluster with the commands of the manual: starts it, adds nodes, the gateways and
-# the backup, moves it to another network, upgrades it under load, removes a node, turns on TLS, and
-# deletes everything. Also kills and pauses containers, and runs `kvstore chaos` beside them.
+# Runs the Compose cluster with the commands of the README and the manual: starts it, adds nodes, the
+# gateways and the backup, moves it to another network, upgrades it under load, removes a node, turns
+# on TLS, and deletes everything. Also kills and pauses containers, and runs `kvstore chaos` beside them.
 #
-# Takes some five minutes, and longer where Docker and the base images have to be made first.
+# Takes some seven minutes, and longer where Docker and the base images have to be made first.
 # KVSTORE_FORM=compiled checks the compiled image, which takes five minutes more.
 # KVSTORE_NET and OTHER_NET choose its two networks. The checkout's own .env is not used.
 #
@@ -14,7 +14,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 export COMPOSE_PROJECT_NAME=kvstore-check
-unset COMPOSE_FILE COMPOSE_PROFILES TZ
+unset COMPOSE_FILE COMPOSE_PROFILES KVSTORE_IMAGE TZ
 checkout=$PWD
 base_image=python:3.11-slim
 build_image=python:3.11
@@ -127,6 +127,24 @@ follow() {
     commands=${commands//172.28.71/$other_net}
     eval "${commands//docker compose/compose}"
 }
+# Runs the README's commands for Compose, and compares their output with the line that it shows.
+follow_readme() {
+    local lines line printed
+    mapfile -t lines < <(sed -n '/^## With Docker Compose/,/^```$/p' "$checkout/README.md" |
+        sed '1,/^```console/d; $d')
+    test "${#lines[@]}" -gt 0
+    for line in "${lines[@]}"; do
+        if [[ $line == '$ '* ]]; then
+            say "README.md: $line"
+            line=${line#'$ '}
+            no_proxy=localhost eval "${line//docker compose/compose}" >"$scratch/printed" ||
+                { cat "$scratch/printed"; return 1; }
+            printed=$(cat "$scratch/printed")
+        else
+            expect "$line" "$printed"
+        fi
+    done
+}
 kvstore() { timeout 180 "$kvstore" "$@"; }
 in_backup() { compose exec backup kvstore "$@"; }
 of_project=(--filter "label=com.docker.compose.project=$COMPOSE_PROJECT_NAME")
@@ -156,6 +174,8 @@ await() {
 # Of 16 partitions with 3 replicas each, one of 4 or 5 nodes gets at least 9.
 has_its_share() { "$kvstore" nodes | grep -Eq "^$1 .* partitions=(9|1[0-9]) coming=0 "; }
 have_the_form() { [ "$("$kvstore" status | grep -c " form=$form")" -eq 3 ]; }
+is_healthy() { [ "$(docker inspect --format '{{.State.Health.Status}}' "$(compose ps -q "$1")")" = healthy ]; }
+is_member() { "$kvstore" nodes | grep "^$1 " >/dev/null; }
 redis_accepts() (
     exec 3<>"/dev/tcp/$(compose port redis 6379 | tr : /)" && printf '%s\r\n' "$1" >&3 &&
         read -r -t 20 reply <&3 && [[ $reply == +OK* ]]
@@ -179,8 +199,8 @@ expect() {
 
 # Where Docker runs in a virtual machine, nothing comes back from the containers' own addresses. Here
 # that holds for processes of one group.
-outside_group=65534
-cut=(OUTPUT -d "$net.0/24" -m owner --gid-owner "$outside_group" -j DROP)
+outside_group=64123
+cut=(OUTPUT -o br-+ -m owner --gid-owner "$outside_group" -j DROP)
 outside() { setpriv --regid="$outside_group" --clear-groups "$@"; }
 
 get_engine
@@ -197,13 +217,15 @@ docker run --rm --network none --user 1000620000 --entrypoint touch kvstore:chec
 mkdir "$scratch/project"
 cp docker-compose*.yml "$scratch/project"
 cd "$scratch/project"
-printf '%s\n' "KVSTORE_NET=$net" KVSTORE_REDIS_PORT=0 KVSTORE_HTTP_PORT=0 >.env
+echo "KVSTORE_NET=$net" >.env
 release old
 compose -f docker-compose.yml -f docker-compose.secure.yml build --quiet
 composed=yes
+follow_readme
+expect "" "$(running)"
+printf '%s\n' KVSTORE_REDIS_PORT=0 KVSTORE_HTTP_PORT=0 >>.env
 follow containers.md Containers
 export KVSTORE_ENDPOINTS=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 KVSTORE_TIMEOUT=60
-wait_healthy 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
 
 say "writing and reading from this machine"
 "$kvstore" put city Bremen
@@ -258,7 +280,9 @@ all="backup http more more n1 n2 n3 redis"
 follow containers.md Redis
 expect 60s "$(compose exec redis printenv KVSTORE_TIMEOUT)"
 follow containers.md HTTP
-await http /v1/kv/river -X PUT -d Jade -H 'Host: kv.example.com'
+await is_healthy redis
+await is_healthy http
+http /v1/kv/river -X PUT -d Jade -H 'Host: kv.example.com'
 expect Jade "$(kvstore get river)"
 await in_backup history greeting
 follow containers.md Backup
@@ -279,21 +303,32 @@ all="backup http more n1 n2 n3 redis"
 expect "$all" "$(running)"
 expect "more-1 n1 n2 n3" "$(kvstore nodes | cut -d ' ' -f 1 | sort | xargs)"
 
-say "running kvstore chaos beside the cluster"
+say "running kvstore chaos beside the cluster, on changed source and through published ports"
 keys=$(kvstore count)
+own() { docker image inspect --format '{{.Id}}' kvstore && docker ps --quiet "${of_project[@]}"; }
+own_before=$(own)
+release chaos
 chaos=(env -u KVSTORE_ENDPOINTS -u KVSTORE_TIMEOUT "$kvstore" chaos --compose docker-compose.yml --seed $$)
 of_chaos=(--quiet --filter "label=com.docker.compose.project=kvstore-chaos-$$")
-chaos_is_gone() { [ -z "$(docker ps --all "${of_chaos[@]}"; docker volume ls "${of_chaos[@]}")" ]; }
-"${chaos[@]}" --duration 5 --rate 100 --workload register,counter --report "$scratch/chaos" |
+chaos_is_gone() {
+    [ -z "$(docker ps --all "${of_chaos[@]}"; docker volume ls "${of_chaos[@]}"
+        docker images --quiet "kvstore-chaos:$$")" ]
+}
+refused=$("${chaos[@]}" --nodes 5 2>&1) && expect refused "$refused"
+[[ $refused == *"docker-compose.yml has 3"* ]]
+outside "${chaos[@]}" --duration 5 --rate 100 --workload register,counter --report "$scratch/chaos" |
     tee "$scratch/chaos.out"
 grep -q '^  faults: .* leader-kill' "$scratch/chaos.out"
+for node in n1 n2 n3; do grep -q "$node" "$scratch/chaos/logs/$node.log"; done
 chaos_is_gone
 say "killing kvstore chaos"
 "${chaos[@]}" --report "$scratch/killed" &
-chaos_runs() { [ -n "$(docker ps "${of_chaos[@]}")" ]; }
+chaos_runs() { [ -n "$(docker ps "${of_chaos[@]}" --filter label=release=chaos)" ]; }
 await chaos_runs
 kill -KILL $!
 await chaos_is_gone
+expect "$own_before" "$(own)"
+release new
 
 # What is sent to the old addresses must end in an empty network, and not leave this machine.
 after_down() { docker network create --internal --subnet "$net.0/24" "$COMPOSE_PROJECT_NAME-before"; }
@@ -321,6 +356,13 @@ expect "archive archive-2" "$(compose exec backup ls /var/lib/kvstore/data | xar
 
 follow containers.md "Add nodes" # in the place of the removed one
 await has_its_share more-2
+
+say "removing the container of more-1"
+docker rm --force "$(docker ps --quiet "${of_project[@]}" --filter 'name=more[-_]1$')"
+compose up -d more
+await is_member more-3
+follow containers.md "Replace a removed container"
+expect "more-1 more-2 n1 n2 n3" "$(kvstore nodes | grep -v silent | cut -d ' ' -f 1 | sort | xargs)"
 
 follow containers.md "Delete everything"
 expect "" "$(docker ps --all --quiet "${of_project[@]}"; docker volume ls --quiet "${of_project[@]}")"

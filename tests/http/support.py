@@ -103,9 +103,10 @@ def basic(password: str) -> str:
     return "Basic " + base64.b64encode(f"ada:{password}".encode()).decode()
 
 
-def code_of(language: str, http: Http, page: str = "docs/use/http.md") -> str:
-    """Returns the page's examples in `language`, changed to use the port of `http`."""
-    blocks = re.findall(rf"```{language}\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
+def code_of(language: str, http: Http) -> str:
+    """Returns the manual's examples in `language`, changed to use the port of `http`."""
+    page = (ROOT / "docs/use/http.md").read_text()
+    blocks = re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL)
     return "".join(each for each in blocks if ":7080" in each).replace(":7080", f":{http.port}")
 
 

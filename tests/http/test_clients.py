@@ -1,4 +1,4 @@
-"""The manual and the README work with curl, Node.js, nginx, Chromium and ccache."""
+"""The manual works with curl, Node.js, nginx, Chromium and ccache."""
 
 from __future__ import annotations
 
@@ -32,9 +32,8 @@ def shell(command: str) -> str:
 
 
 @needs("curl")
-@pytest.mark.parametrize("page", ["docs/use/http.md", "README.md"])
-def test_the_commands_print_what_the_page_shows(http: Http, page: str) -> None:
-    examples = re.findall(r"^\$ (.*\n(?: .*\n)*)([^$]*)", code_of("console", http, page), re.M)
+def test_the_commands_print_what_the_page_shows(http: Http) -> None:
+    examples = re.findall(r"^\$ (.*\n(?: .*\n)*)([^$]*)", code_of("console", http), re.M)
     assert len(examples) >= 3
     for command, shown in examples:
         if command.startswith("curl -N"):

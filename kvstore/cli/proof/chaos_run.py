@@ -26,7 +26,7 @@ from kvstore.console.printing import print_message, write_json, write_line
 from kvstore.errors import ConfigurationError
 from kvstore.local.watchdog import Watchdog
 from kvstore.proof.chaos import NetworkKind
-from kvstore.proof.chaos.compose_target import ComposeTarget
+from kvstore.proof.chaos.compose_target import IMAGE_VARIABLE, ComposeTarget
 from kvstore.proof.chaos.faults import describe_skipped_kinds, parse_fault_kinds, select_fault_kinds
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.leftovers import removed_on_failure
@@ -122,7 +122,7 @@ def choose_target(args: Namespace, options: Options) -> ChaosTarget:
             " itself: leave --endpoints and --compose out"
         )
     if args.compose is not None:
-        return ComposeTarget(args.compose, args.seed)
+        return ComposeTarget(args.compose, args.seed, args.nodes if _typed(args, "nodes") else None)
     return RunningTarget(
         args.endpoints,
         owned=args.i_own_this_cluster,
@@ -137,20 +137,29 @@ def describe_omissions(
 ) -> list[str]:
     """Returns sentences that name the default faults and the options that the run leaves out."""
     sentences = describe_skipped_kinds(target) if args.faults is None else []
-    if not isinstance(target, LocalTarget):
-        typed = {word.partition("=")[0] for word in args.typed_words}
-        source = "the running cluster" if args.compose is None else "the compose file"
+    if isinstance(target, RunningTarget):
         sentences += [
-            f"ignoring --{name}: {source} determines the number of {name}"
+            f"ignoring --{name}: the running cluster determines the number of {name}"
             for name in ("nodes", "partitions")
-            if f"--{name}" in typed
+            if _typed(args, name)
         ]
+    if isinstance(target, ComposeTarget) and _typed(args, "partitions"):
+        sentences.append("ignoring --partitions: the compose file determines their number")
+    if isinstance(target, ComposeTarget) and not target.has_own_image:
+        sentences.append(
+            "not rebuilding the image, because that would replace yours: to test the current"
+            f" source, write image: ${{{IMAGE_VARIABLE}:-kvstore}} in {args.compose}"
+        )
     brief = [kind.name for kind in kinds if not kind.can_last]
     if args.fault_duration is not None and not kinds:
         sentences.append("ignoring --fault-duration: the run injects no faults")
     elif args.fault_duration is not None and brief:
         sentences.append(f"ignoring --fault-duration for {', '.join(brief)}, which cannot last")
     return sentences
+
+
+def _typed(args: Namespace, option: str) -> bool:
+    return any(word.partition("=")[0] == f"--{option}" for word in args.typed_words)
 
 
 def reproduce_command(

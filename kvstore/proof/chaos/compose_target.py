@@ -4,23 +4,28 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
+import subprocess
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.local.plan import HOST, free_ports
 from kvstore.node.settings.container_number import PLACEHOLDER
 from kvstore.node.settings.settings_fields import parse_nodes
 from kvstore.proof.chaos.commands import in_thread, routes, run_command, why_missing
 from kvstore.proof.chaos.hosts.names import free_subnet
-from kvstore.proof.chaos.leftovers import Leftovers
+from kvstore.proof.chaos.leftovers import LOGS_FOLDER, Leftovers
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
 
 _TIMEOUT_S: Final = 120.0
 _BUILD_TIMEOUT_S: Final = 900.0
 _QUERY_TIMEOUT_S: Final = 10.0
+IMAGE_VARIABLE: Final = "KVSTORE_IMAGE"
 _PORT_VARIABLES: Final = (
     "KVSTORE_N1_PORT",
     "KVSTORE_N2_PORT",
@@ -28,6 +33,8 @@ _PORT_VARIABLES: Final = (
     "KVSTORE_REDIS_PORT",
     "KVSTORE_HTTP_PORT",
 )
+_NODE_ID: Final = re.compile(r"^ +KVSTORE_NODE_ID: (.+)", re.MULTILINE)
+"""Matches a node's name in the output of `docker compose config`."""
 
 
 @dataclass(slots=True)
@@ -37,33 +44,44 @@ class _Container:
     id: str
     network: str
     ip: str
-    address: str
+    endpoint: str
+    """The node's published port, or else its own address, which Docker Desktop does not route."""
 
 
 class ComposeTarget(ChaosTarget):
     """A cluster under test that runs in the containers of a compose file, as its own project.
 
     The variable KVSTORE_NODE_ID identifies each container's node. The variables of our compose
-    file give the project a free subnet and free ports, so that it runs beside `docker-compose up`.
+    file give the project its own image, a free subnet and free ports, so that it runs beside
+    `docker compose up`.
     """
 
     name = "compose"
 
-    def __init__(self, file: Path, seed: int) -> None:
-        """Raises ConfigurationError if Docker or the file is missing."""
+    def __init__(self, file: Path, seed: int, nodes: int | None = None) -> None:
+        """Raises ConfigurationError without Docker or the file, or unless the file has `nodes`."""
         super().__init__()
         if not file.is_file():
             raise ConfigurationError(f"compose is {file}, and there is no such file")
         self._compose = [*_compose_command(), "-f", str(file), "-p", f"kvstore-chaos-{seed}"]
+        image = f"kvstore-chaos:{seed}"
+        self._remove_image = ["docker", "image", "rm", image]
+        self.has_own_image: Final = IMAGE_VARIABLE in file.read_text(errors="replace")
+        """Whether the run can build the image without replacing the user's."""
         # These override the file .env, which describes the user's own cluster.
-        self._environment = {"KVSTORE_MORE": "0", "COMPOSE_PROFILES": ""}
+        self._environment = {"KVSTORE_MORE": "0", "COMPOSE_PROFILES": "", IMAGE_VARIABLE: image}
         self._containers: dict[str, _Container] = {}
         self._stopped: set[str] = set()
+        self._logs_folder = Path(LOGS_FOLDER)
+        if nodes is not None and nodes != (count := self._count_nodes()):
+            raise ConfigurationError(
+                f"--nodes is {nodes}, but {file} has {count}: leave --nodes or --compose out"
+            )
 
     @property
     def endpoints(self) -> str:
-        """The addresses of all containers."""
-        return ",".join(each.address for each in self._containers.values())
+        """The endpoints of all containers."""
+        return ",".join(each.endpoint for each in self._containers.values())
 
     def why_unsupported(self, part: ClusterPart) -> str | None:
         """Returns why faults cannot break `part`, or None if they can.
@@ -75,10 +93,13 @@ class ComposeTarget(ChaosTarget):
         return "containers can be killed, paused, restarted and isolated; leave --compose out"
 
     async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
-        """Starts the containers, building the image if it is missing."""
+        """Builds the image, and starts the containers."""
+        self._logs_folder = folder.with_name(LOGS_FOLDER)
         self._environment |= await in_thread(_free_subnet_and_ports)
+        if self.has_own_image:
+            await in_thread(self._run_compose, "build", timeout_s=_BUILD_TIMEOUT_S)
         await in_thread(self._run_compose, "up", "-d", timeout_s=_BUILD_TIMEOUT_S)
-        ids = (await in_thread(self._run_compose, "ps", "-q")).split()
+        ids = (await in_thread(self._run_compose, "ps", "--all", "-q")).split()
         found = json.loads(await in_thread(_run, ["docker", "inspect", *ids])) if ids else []
         self._containers = dict(sorted(filter(None, map(_parse_container, found))))
         self.nodes = tuple(self._containers)
@@ -86,13 +107,16 @@ class ComposeTarget(ChaosTarget):
             raise ConfigurationError("the compose file has no container with KVSTORE_NODE_ID")
 
     async def close(self) -> None:
-        """Stops and removes the containers and their volumes."""
+        """Saves the nodes' logs, and removes the containers, their volumes and the run's image."""
+        await in_thread(self._save_logs)
         await in_thread(self._run_compose, "down", "--volumes", "--timeout", "10")
+        with suppress(Unavailable):  # it may not have been built
+            await in_thread(_run, self._remove_image)
 
     def leftovers(self, folder: Path) -> Leftovers:
-        """Returns the commands that remove the containers, their volumes and their network."""
+        """Returns the commands that remove the containers, their volumes, network and image."""
         down = [*self._compose, "down", "--volumes", "--timeout", "0"]
-        return Leftovers(commands=[[*self._compose, "unpause"], down])
+        return Leftovers(commands=[[*self._compose, "unpause"], down, self._remove_image])
 
     async def kill(self, node: str) -> None:
         """Sends SIGKILL to the node's container."""
@@ -144,6 +168,20 @@ class ComposeTarget(ChaosTarget):
                 return f"the container of {node} exited although no fault stopped it"
         return None
 
+    def _count_nodes(self) -> int:
+        names = _NODE_ID.findall(self._run_compose("config"))
+        return sum(PLACEHOLDER not in name for name in names)
+
+    def _save_logs(self) -> None:
+        for node, container in self._containers.items():
+            with suppress(OSError, subprocess.TimeoutExpired):
+                self._logs_folder.mkdir(exist_ok=True)
+                with (self._logs_folder / f"{node}.log").open("wb") as log:
+                    command = ["docker", "logs", container.id]
+                    subprocess.run(  # noqa: S603 - no shell
+                        command, stdout=log, stderr=log, check=False, timeout=_TIMEOUT_S
+                    )
+
     async def _docker(self, *words: str, node: str) -> None:
         await in_thread(_run, ["docker", *words, self._containers[node].id])
 
@@ -164,7 +202,9 @@ def _free_subnet_and_ports() -> dict[str, str]:
     taken = [{"dst": subnet} for subnet in subnets if ":" not in subnet]
     subnet = free_subnet(taken if why_missing("ip") else [*taken, *routes()], os.getpid())
     net = str(subnet.network_address).removesuffix(".0")
-    return {"KVSTORE_NET": net, **dict.fromkeys(_PORT_VARIABLES, "0")}
+    # With port 0, Docker would choose another port at each start of a container.
+    ports = map(str, free_ports(HOST, len(_PORT_VARIABLES)))
+    return {"KVSTORE_NET": net, **dict(zip(_PORT_VARIABLES, ports, strict=True))}
 
 
 def _parse_container(inspected: dict[str, Any]) -> tuple[str, _Container] | None:
@@ -177,9 +217,17 @@ def _parse_container(inspected: dict[str, Any]) -> tuple[str, _Container] | None
     if node not in addresses:
         raise ConfigurationError(f"KVSTORE_INITIAL_NODES of container {node} does not name {node}")
     network, network_settings = next(iter(inspected["NetworkSettings"]["Networks"].items()))
-    return node, _Container(
-        inspected["Id"], network, network_settings["IPAddress"], addresses[node]
-    )
+    endpoint = _published_endpoint(inspected, addresses[node]) or addresses[node]
+    return node, _Container(inspected["Id"], network, network_settings["IPAddress"], endpoint)
+
+
+def _published_endpoint(inspected: dict[str, Any], address: str) -> str | None:
+    """Returns the port of this machine that leads to a container's `address`, if there is one."""
+    ports = inspected["NetworkSettings"].get("Ports") or {}
+    for binding in ports.get(f"{address.rpartition(':')[2]}/tcp") or ():
+        if binding["HostIp"] in (HOST, "0.0.0.0"):  # noqa: S104 - only compared
+            return f"{HOST}:{binding['HostPort']}"
+    return None
 
 
 def _compose_command() -> list[str]:

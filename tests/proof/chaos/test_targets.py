@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
+from argparse import Namespace
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +14,7 @@ import pytest
 
 from kvstore.cli.commands import parser_of
 from kvstore.cli.options import Options
-from kvstore.cli.proof.chaos_run import choose_target
+from kvstore.cli.proof.chaos_run import choose_target, describe_omissions
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.proof.chaos import compose_target
 from kvstore.proof.chaos.compose_target import ComposeTarget
@@ -27,6 +29,7 @@ from kvstore.proof.chaos.target import ChaosTarget
 from tests.conftest import Command, error_line
 
 EXTERNAL_CLUSTER = ("--endpoints", "127.0.0.1:1")
+COMPOSE_FILE = Path(__file__).parents[3] / "docker-compose.yml"
 
 
 def choose(*words: str) -> ChaosTarget:
@@ -142,18 +145,81 @@ async def test_containers_get_a_subnet_and_ports_that_are_not_in_use(
     monkeypatch.setenv("KVSTORE_NET", "172.28.70")
     monkeypatch.setattr(shutil, "which", lambda name: None if name == "ip" else name)
     monkeypatch.setattr(compose_target, "run_command", docker)
-    file = Path(__file__).parents[3] / "docker-compose.yml"
-    target = ComposeTarget(file, 1)
+    target = ComposeTarget(COMPOSE_FILE, 1)
     with pytest.raises(ConfigurationError, match="no container"):
-        await target.open(frozenset(), Path())
+        await target.open(frozenset(), Path("cluster"))
     await target.close()
     up, *others = environments
-    assert others == [up, up]
+    assert others == [up] * 3
     assert up["KVSTORE_NET"].startswith("172.31.")
     # Docker picks a free port from a range by itself.
-    ports = re.findall(r'ports: \["127.0.0.1:(.*):\d+"', file.read_text())
+    ports = re.findall(r'ports: \["127.0.0.1:(.*):\d+"', COMPOSE_FILE.read_text())
     variables = [port.strip("${").partition(":")[0] for port in ports if port != "7004-7009"]
-    assert [up[name] for name in variables] == ["0"] * 5
+    assert len({up[name] for name in variables} - {"0"}) == 5
+
+
+@pytest.fixture
+def docker_calls(monkeypatch, tmp_path):
+    """Installs a `docker` that has one node. Returns a function that lists its calls."""
+    node = {
+        "Id": "c1",
+        "Config": {"Env": ["KVSTORE_NODE_ID=n1", "KVSTORE_INITIAL_NODES=n1=10.0.0.1:7"]},
+        "NetworkSettings": {
+            "Networks": {"cluster": {"IPAddress": "10.0.0.1"}},
+            "Ports": {"7/tcp": [{"HostIp": "127.0.0.1", "HostPort": "12345"}]},
+        },
+    }
+    (tmp_path / "docker").write_text(f"""#!/bin/sh
+        echo "$KVSTORE_IMAGE $*" >> {tmp_path}/calls
+        case "$*" in
+            *" config") printf '  KVSTORE_NODE_ID: %s\\n' n1 'more-{{number}}' ;;
+            *" ps "*) echo c1 ;;
+            "inspect c1") echo '{json.dumps([node])}' ;;
+            "logs c1") echo last words >&2 ;;
+        esac""")
+    (tmp_path / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    return lambda: (tmp_path / "calls").read_text().splitlines()
+
+
+async def test_a_compose_run_builds_its_own_image_and_keeps_the_logs(docker_calls, tmp_path):
+    target = ComposeTarget(COMPOSE_FILE, 7)
+    await target.open(frozenset(), tmp_path / "cluster")
+    assert target.endpoints == "127.0.0.1:12345"
+    await target.close()
+    compose = f"kvstore-chaos:7 compose -f {COMPOSE_FILE} -p kvstore-chaos-7"
+    calls = docker_calls()
+    assert calls.index(f"{compose} build") < calls.index(f"{compose} up -d")
+    assert calls[-3:] == [
+        " logs c1",
+        f"{compose} down --volumes --timeout 10",
+        " image rm kvstore-chaos:7",
+    ]
+    assert (tmp_path / "logs/n1.log").read_text() == "last words\n"
+
+
+async def test_an_image_with_a_fixed_name_is_not_replaced_and_the_run_says_so(
+    docker_calls, tmp_path
+):
+    file = tmp_path / "own.yml"
+    file.write_text("services: {n1: {image: kvstore, build: .}}")
+    target = ComposeTarget(file, 7)
+    await target.open(frozenset(), tmp_path / "cluster")
+    assert not [call for call in docker_calls() if call.endswith("build")]
+    args = Namespace(faults="none", fault_duration=None, typed_words=[], compose=file)
+    (sentence,) = describe_omissions(args, target, ())
+    assert sentence.startswith("not rebuilding the image")
+
+
+def test_only_the_number_of_nodes_in_the_compose_file_is_accepted(docker_calls):
+    def target(*words):
+        args = parser_of("chaos").read(words := ("--compose", str(COMPOSE_FILE), *words))
+        args.typed_words = words
+        return choose_target(args, Options())
+
+    assert target().name == target("--nodes", "1").name == "compose"
+    with pytest.raises(ConfigurationError, match=r"--nodes is 3, but .* has 1: leave --nodes"):
+        target("--nodes=3")
 
 
 def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:
@@ -167,7 +233,7 @@ def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:
     node = compose_target._parse_container(found)
     assert node is not None
     name, container = node
-    assert (name, container.address, container.ip) == ("n2", "10.0.0.2:7", "10.0.0.2")
+    assert (name, container.endpoint, container.ip) == ("n2", "10.0.0.2:7", "10.0.0.2")
     assert container.network == "project_cluster"
     assert compose_target._parse_container(found | {"Config": {"Env": []}}) is None
 
