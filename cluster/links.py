@@ -361,7 +361,7 @@ class LinkMeter:
             return False
         silent_ticks = self._contacts.silent_ticks(peer)
         is_old_news = self._contacts.is_alive(peer) or silent_ticks >= 2 * self._cut_ticks
-        return is_old_news and not self.figures(witness, peer).is_cut
+        return is_old_news and not self.is_cut(witness, peer)
 
     def count_cuts(self, voters: frozenset[MemberId]) -> dict[ReplicaId, int]:
         """Returns from how many of `voters` each of them is cut off. Omits the peers that send no

@@ -51,6 +51,9 @@ class Fault:
             other = site.machines[self.node - 1]
             network.cut(machine.name, other.name)
             network.cut(other.name, machine.name)
+        elif self.kind == "cut inbound":
+            for other in site.others(machine):
+                network.cut(other.name, machine.name)
         else:
             setting = "packet_loss" if self.kind == "lossy link" else "added_delay_s"
             for other in site.others(machine):
