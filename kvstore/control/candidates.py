@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
 from kvstore.cluster.fitness.bad_links import STALLED_PERIODS_MIN
 from kvstore.cluster.fitness.slow_disk import SLOWER_FACTOR
-from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, ReplicaId, replica_of
+from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, replica_of
 from kvstore.cluster.partition.placement import TransferCandidates
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.replica.host import Host
@@ -24,29 +22,38 @@ def transfer_candidates(host: Host, replica: Replica) -> TransferCandidates:
 def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
     """Returns the voters that may take over from the leader `replica` if it could also stay.
 
-    There are none unless the fit voters are a majority. Otherwise the election would wait for a
-    slow voter while nobody serves reads, and every later write would wait for that voter too. A
-    voter that cannot take over may still count towards that majority (`_helps_successor`).
+    A candidate must reach a majority of fit voters. Otherwise the election would wait for a slow
+    voter while nobody serves reads, and every later write would wait for that voter too. A voter
+    that cannot take over may still count towards that majority (`_helps_successor`).
     """
-    lags, me = _fit_lags(host, replica), host.links.me
-    is_fit = host.contacts.is_fit_to_lead(me) and can_vote_in_time(host, me)
+    lags, links = _fit_lags(host, replica), host.links
+    is_fit = host.contacts.is_fit_to_lead(links.me) and can_vote_in_time(host, links.me)
 
-    def counts(voter: MemberId) -> bool:
-        peer = replica_of(voter)
-        return is_fit if peer == me else peer in lags or _helps_successor(host, peer, lags)
+    def counts(voter: ReplicaId, successor: ReplicaId) -> bool:
+        if voter == links.me:
+            return is_fit
+        if voter == successor:
+            return True
+        if links.is_cut(successor, voter):
+            return False
+        return voter in lags or _helps_successor(host, voter, successor)
 
-    return TransferCandidates(lags if is_majority(replica.core.configuration, counts) else {})
+    def can_be_elected(successor: ReplicaId) -> bool:
+        configuration = replica.core.configuration
+        return is_majority(configuration, lambda voter: counts(replica_of(voter), successor))
+
+    return TransferCandidates({peer: lag for peer, lag in lags.items() if can_be_elected(peer)})
 
 
-def _helps_successor(host: Host, peer: ReplicaId, successors: Collection[ReplicaId]) -> bool:
-    """Returns whether `peer` would serve one of `successors` better than it serves this node.
+def _helps_successor(host: Host, peer: ReplicaId, successor: ReplicaId) -> bool:
+    """Returns whether `peer` would serve `successor` better than it serves this node.
 
     That holds if only this node is cut off from `peer`, or if this node's disk is very slow and
     the peer's trouble is so much smaller that its vote arrives in time.
     """
     links = host.links
     if links.is_cut(links.me, peer):
-        return any(links.still_reaches(each, peer) for each in successors)
+        return links.still_reaches(successor, peer)
     probe, link = links.last_probe(peer), links.figures(links.me, peer)
     return (
         probe is not None

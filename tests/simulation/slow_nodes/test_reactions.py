@@ -50,10 +50,17 @@ def test_a_reaction_beats_doing_nothing(seed):
     [
         (Fault("stop", 0), Fault("slow disk", 2, 1.0, after_s=3)),
         (Fault("cut inbound", 1), Fault("slow disk", 0, 1.0, after_s=8)),
+        (Fault("cut link", 2), Fault("slow disk", 0, 1.9)),
         (Fault("distant link", 0, 0.3), Fault("slow disk", 1, 1.9, after_s=8)),
         (Fault("slow disk", 0, 0.4), Fault("slow disk", 1, 0.4), Fault("slow disk", 2, 1.9)),
     ],
-    ids=["stopped node", "node that receives nothing", "distant node", "other slow disks"],
+    ids=[
+        "stopped node",
+        "node that receives nothing",
+        "cut between the others",
+        "distant node",
+        "other slow disks",
+    ],
 )
 def test_a_slow_disk_beside_another_fault_is_no_worse_for_the_reaction(faults):
     assert_reaction_beats_nothing(Scenario(1, 3, is_busy=True, faults=faults))

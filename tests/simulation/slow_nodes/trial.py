@@ -21,7 +21,7 @@ SEVERITIES = {
     "slow disk": (0.15, 0.4, 1.0, 1.9),
     "slow CPU": (0.01, 0.02, 0.03),
     "lossy link": (0.05, 0.2),
-    "distant link": (0.15, 0.3),
+    "distant link": (0.15, 0.25),  # each way; with a round trip of 0.6 s, no election succeeds
     "cut link": (0,),
     "stop": (0,),
     "kill": (0,),
