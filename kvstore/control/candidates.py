@@ -27,7 +27,7 @@ def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
     that cannot take over may still count towards that majority (`_helps_successor`).
     """
     lags, links = _fit_lags(host, replica), host.links
-    is_fit = host.contacts.is_fit_to_lead(links.me) and can_vote_in_time(host, links.me)
+    is_fit = host.contacts.is_fit_to_lead(links.me) and _can_vote_in_time(host, links.me)
 
     def counts(voter: ReplicaId, successor: ReplicaId) -> bool:
         if voter == links.me:
@@ -61,12 +61,12 @@ def _helps_successor(host: Host, peer: ReplicaId, successor: ReplicaId) -> bool:
         and host.contacts.can_store_entries(peer, host.config.election_ticks_min)
         and link.stalled_s < STALLED_PERIODS_MIN * links.period_s
         and link.round_trip_s + 2 * _sync_s(host, peer) < links.period_s
-        and not can_vote_in_time(host, links.me)
+        and not _can_vote_in_time(host, links.me)
         and SLOWER_FACTOR * _sync_s(host, peer) < _sync_s(host, links.me)
     )
 
 
-def can_vote_in_time(host: Host, node: ReplicaId) -> bool:
+def _can_vote_in_time(host: Host, node: ReplicaId) -> bool:
     """Returns whether `node` can finish a sync and persist its vote before a transfer times out.
 
     Afterwards a new leader would lack entries, and depose the old one without winning.
@@ -105,7 +105,7 @@ def _fit_lags(host: Host, replica: Replica) -> dict[ReplicaId, int]:
     return {
         peer: lag
         for peer, lag in _willing_lags(host, replica).items()
-        if can_vote_in_time(host, peer) and not has_backlog(host, replica.group, peer, last - lag)
+        if _can_vote_in_time(host, peer) and not has_backlog(host, replica.group, peer, last - lag)
     }
 
 

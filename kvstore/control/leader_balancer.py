@@ -23,7 +23,7 @@ from kvstore.cluster.partition.placement import (
     drain_targets,
     transfers_to_preferred,
 )
-from kvstore.control.candidates import can_vote_in_time, transfer_candidates, voluntary_candidates
+from kvstore.control.candidates import transfer_candidates, voluntary_candidates
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
 
@@ -135,9 +135,7 @@ class LeaderBalancer:
             ready = [
                 peer
                 for peer in candidates.caught_up(CAUGHT_UP_LAG_ENTRIES)
-                if cuts.get(peer, own) <= own
-                and not host.flap_damping.must_wait(peer)
-                and can_vote_in_time(host, peer)
+                if cuts.get(peer, own) <= own and not host.flap_damping.must_wait(peer)
             ]
             if better := [peer for peer in ready if cuts.get(peer, own) < own]:
                 self._outreached[group] = before.get(group, 0) + 1

@@ -28,8 +28,8 @@ _EXIT_TIMEOUT_S: Final = 5.0
 class Throttle:
     """Lets `process` run for only `share` of the time, between `start` and `stop`.
 
-    The throttle ends by itself if the process exits. Stop it before you pause the process: a pause
-    that falls into one of the throttle's own pauses ends with it.
+    The throttle ends automatically if the process exits. Stop it before you pause the process:
+    a pause that falls into one of the throttle's own pauses ends with it.
     """
 
     def __init__(self, process: ProcessIdentity, share: float) -> None:

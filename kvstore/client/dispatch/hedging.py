@@ -73,7 +73,7 @@ class HedgingLane(Lane):
         usual_s = max(self._latency_s, self._fastest_s)
         return min(HEDGE_S_MAX, max(HEDGE_S_MIN, _HEDGE_LATENCIES * usual_s))
 
-    def _patience_s(self, call: BatchRpc) -> float:
+    def _hedge_delay_s(self, call: BatchRpc) -> float:
         """Returns when to hedge `call`. A read soon leaves a replica that sends nothing at all."""
         if self.kind.allows_any_replica and not call.moved_s:
             usual_s = max(self._latency_s, self._fastest_s)
@@ -166,7 +166,7 @@ class HedgingLane(Lane):
         is_large_write = self.kind.is_write and call.cost_bytes > SMALL_BYTES
         if is_large_write and quiet_s >= SLOW_S and (self._report is None or self._report.done()):
             self._report = self._loop.create_task(self._ask_about_writes())
-        if waited_s < max(self._patience_s(call), 2 * call.hedged_after_s, call.review_after_s):
+        if waited_s < max(self._hedge_delay_s(call), 2 * call.hedged_after_s, call.review_after_s):
             return
         call.review_after_s = waited_s + len(call.parts) * _REVIEW_S_PER_PART
         moving = [each for each in call.hedges if now_s - each.moved_s < HEDGE_S_MIN]
@@ -204,7 +204,7 @@ class HedgingLane(Lane):
     ) -> dict[Lane, CallSections]:
         """Groups `parts` of `call` by the lane that should hedge them, and omits the others."""
         routing, replica = self._routing, self.node.replica
-        is_silent = quiet_s >= self._patience_s(call)
+        is_silent = quiet_s >= self._hedge_delay_s(call)
         # A response may be queued behind another one that arrives slowly.
         is_queued = not self.kind.is_write and routing.is_slow(replica, self._hedge_after_s)
         asked = [replica, *[hedge.replica for hedge in call.hedges]]
