@@ -34,9 +34,16 @@ def test_every_nightly_campaign_exists() -> None:
         assert f"def {function}(" in (ROOT / file).read_text(), campaign
 
 
-@pytest.mark.parametrize(
-    ("listed", "nightly"), [("[0]", ["f::a[1]"]), ("[]", ["f::a[0]", "f::a[1]"]), ("['gone']", [])]
-)
+def test_a_campaign_without_a_case_for_ci_is_an_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nightly_tests, "LIST", tmp_path / "nightly.toml")
+    nightly_tests.LIST.write_text("f.a = [0]\nf.b = []")
+    with pytest.raises(pytest.UsageError, match=r"nightly\.toml lists no case of f::b,"):
+        nightly_tests.mark_nightly([])
+
+
+@pytest.mark.parametrize(("listed", "nightly"), [("[0]", ["f::a[1]"]), ("['gone']", [])])
 def test_the_unlisted_cases_of_a_campaign_are_nightly_unless_its_list_is_outdated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listed: str, nightly: list[str]
 ) -> None:

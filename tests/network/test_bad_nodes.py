@@ -34,18 +34,30 @@ def median_round_s(client: Client, rounds: int = 9) -> float:
     return sorted(times)[rounds // 2]
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-def test_leaders_leave_a_bad_node_and_the_status_names_it(hosts: Hosts, fault: str) -> None:
+def has_left_and_names_n1(client: Client) -> bool:
+    status = client.status()
+    is_named = "n1" in status.badly_linked_nodes or not status.nodes[0].is_reachable
+    has_left = {group.leader for group in status.partitions} <= {"n2", "n3"}
+    return has_left and is_named and status.is_degraded
+
+
+@pytest.mark.parametrize(
+    ("fault", "is_timed"), [("delay", False), *((fault, True) for fault in FAULTS)]
+)
+def test_leaders_leave_a_bad_node_and_the_status_names_it(
+    hosts: Hosts, fault: str, is_timed: bool
+) -> None:
+    """A timed case also bounds how long that takes, and what calls cost afterwards."""
     cluster = hosts.cluster()
     with Client(cluster.endpoints) as client:
         block_until(lambda: all(node.leads for node in client.status().nodes), "every node leads")
         FAULTS[fault](hosts)
+        if not is_timed:
+            block_until(lambda: has_left_and_names_n1(client), "n1 is named and leads nothing")
+            return
         time.sleep(SETTLE_S)
         with_fault_s = median_round_s(client)
-        status = client.status()
-        assert {group.leader for group in status.partitions} <= {"n2", "n3"}
-        assert status.is_degraded
-        assert "n1" in status.badly_linked_nodes or not status.nodes[0].is_reachable
+        assert has_left_and_names_n1(client), client.status()
         cluster.kill("n1")
         # A leader on n1 would add 0.3 s or more for each of its keys; a busy machine adds less.
         assert with_fault_s < 2 * median_round_s(client) + 1

@@ -36,6 +36,13 @@ pytestmark = [
     ),
 ]
 
+OUTAGES_S = {
+    "a leader hangs": TIMEOUT_S + 1,
+    "the key's partition has no majority": 2 * TIMEOUT_S,
+    "no partition has a majority": 3 * TIMEOUT_S,
+    "a proxy refuses all calls": TIMEOUT_S + 1,
+}
+"""How long each outage lasts at least."""
 RECOVERY_S = 10
 IN_TRANSIT_S = 4
 """For this long into an outage, a client may still get what was sent before."""
@@ -139,7 +146,7 @@ def recover(probes: list[Probe], within_s: float) -> None:
         time.sleep(0.1)
 
 
-def sit_through(probes: list[Probe], outage: str, fault: Any, least_s: float) -> None:
+def sit_through(probes: list[Probe], outage: str, fault: Any, slack_s: float) -> None:
     table = manual()
     expected = {(each.row, each.name): table[each.row][outage] for each in probes}
 
@@ -154,11 +161,11 @@ def sit_through(probes: list[Probe], outage: str, fault: Any, least_s: float) ->
         since_s = time.monotonic()
         for probe in probes:
             probe.wake.set()
-        time.sleep(least_s)
-        while differences() and time.monotonic() < since_s + 3 * TIMEOUT_S:
+        time.sleep(OUTAGES_S[outage])
+        while differences() and time.monotonic() < since_s + 3 * TIMEOUT_S + slack_s:
             time.sleep(0.1)
         assert not differences(), (outage, differences())
-    recover(probes, RECOVERY_S)
+    recover(probes, RECOVERY_S + slack_s)
 
 
 def check_exactly_once(kv: Client, probe: Probe) -> None:
@@ -195,7 +202,15 @@ def feeders(stack: ExitStack, kv: Client, url: str, other_key: str) -> list[Prob
     return [Probe("", "", lambda step=step: (step(), time.sleep(0.4))) for step in steps]
 
 
-def test_every_client_sees_what_the_manual_says_and_carries_on() -> None:
+@pytest.mark.parametrize(
+    ("outages", "slack_s"),
+    [(["no partition has a majority"], 60), (list(OUTAGES_S), 0)],
+    ids=["one outage", "all outages"],
+)
+def test_every_client_sees_what_the_manual_says_and_carries_on(
+    outages: list[str], slack_s: float
+) -> None:
+    """`slack_s` extends the deadlines for a busy machine."""
     with ExitStack() as stack:
         cluster = stack.enter_context(LocalCluster(5, partitions=3, network_faults=True))
         kv = stack.enter_context(Client(cluster.endpoints, timeout_s=60))
@@ -218,12 +233,13 @@ def test_every_client_sees_what_the_manual_says_and_carries_on() -> None:
             recover([each for each in probes if each not in idle], 60)
             time.sleep(8)
             leader, others = kv.locate(TAG).leader, set(cluster.node_ids) - {bystander}
-            for outage, fault, least_s in (
-                ("a leader hangs", paused(cluster, [leader]), TIMEOUT_S + 1),
-                ("the key's partition has no majority", paused(cluster, pair), 2 * TIMEOUT_S),
-                ("no partition has a majority", paused(cluster, others), 3 * TIMEOUT_S),
-                ("a proxy refuses all calls", refusing_proxy(cluster), TIMEOUT_S + 1),
-            ):
-                sit_through(probes, outage, fault, least_s)
+            faults = {
+                "a leader hangs": paused(cluster, [leader]),
+                "the key's partition has no majority": paused(cluster, pair),
+                "no partition has a majority": paused(cluster, others),
+                "a proxy refuses all calls": refusing_proxy(cluster),
+            }
+            for outage in outages:
+                sit_through(probes, outage, faults[outage], slack_s)
         for probe in probes:
             check_exactly_once(kv, probe)

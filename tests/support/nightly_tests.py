@@ -1,6 +1,6 @@
 """Marks the cases of the campaigns in `tests/nightly.toml` that `make test-slow` leaves out.
 
-Unlike chaos tests, these cases run under plain `pytest`, and so they can find mutants.
+Unlike chaos tests, these cases run under plain `pytest`.
 """
 
 from __future__ import annotations
@@ -17,11 +17,17 @@ LIST = Path(__file__).parents[1] / "nightly.toml"
 
 def campaigns() -> dict[str, set[str]]:
     """Returns the ids of the cases that run for every change, by test function."""
-    return {
+    listed = {
         f"{file}::{function}": {f"{file}::{function}[{case}]" for case in cases}
         for file, functions in tomllib.loads(LIST.read_text()).items()
         for function, cases in functions.items()
     }
+    if empty := [function for function, cases in listed.items() if not cases]:
+        raise pytest.UsageError(
+            f"{LIST.name} lists no case of {', '.join(empty)}, so CI would never run it. List a"
+            " short case, or remove the entry to run all cases."
+        )
+    return listed
 
 
 def mark_nightly(items: Iterable[pytest.Item]) -> None:

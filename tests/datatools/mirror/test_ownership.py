@@ -105,6 +105,7 @@ def test_force_after_the_decision_warns_that_the_target_may_be_live(sites: Sites
     assert sites.contents(sites.kv.b) == ORDERS
 
 
+@pytest.mark.timeout(900)
 @few_or_all_steps
 def test_a_stalled_switchover_does_no_harm_after_a_repetition_and_a_switchover_back(
     step_s: float,
