@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tools.mutants.__main__ import find_all
-from tools.mutants.finders import read_finders
+from tools.mutants.finders import FINDERS, read_finders
 from tools.mutants.planting import (
     ROOT,
     Mutant,
@@ -24,6 +24,7 @@ from tools.mutants.planting import (
     read_catalogue,
     read_sources,
 )
+from tools.mutants.search import IN_CI
 
 CATALOGUE = read_catalogue()
 
@@ -40,6 +41,20 @@ def test_a_mutant_applies_to_the_sources_and_changes_the_code(
     path, text = mutate(mutant, sources)
     assert ast.dump(ast.parse(text)) != ast.dump(ast.parse(sources[path]))
     assert all((ROOT / tests).exists() for tests in mutant.tests)
+
+
+def test_ci_runs_the_finder_of_every_mutant() -> None:
+    finders = read_finders(FINDERS)
+    files = {finder.partition("::")[0] for finder in finders.values()}
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-m", IN_CI]
+    command += sorted(file for file in files if (ROOT / file).exists())
+    cases = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
+    in_ci = {*cases, *(case.partition("[")[0] for case in cases)}
+    left_out = {name: finders.get(name) for name in CATALOGUE if finders.get(name) not in in_ci}
+    assert not left_out, (
+        "list each finder's case in tests/nightly.toml, or record another finder:"
+        f" python -m tools.mutants --record {' '.join(left_out)}"
+    )
 
 
 def lint(mutants: Iterable[Mutant], sources: dict, folder: Path) -> str:

@@ -78,6 +78,14 @@ def test_the_recorded_test_is_tried_first(find, finders: Path) -> None:
     assert f": {FILE}::test_also_finds\n" in find("finds", "also_finds")[1]
 
 
+def test_a_test_that_ci_leaves_out_is_no_finder(find, finders: Path) -> None:
+    marks = "def pytest_itemcollected(item):\n    item.add_marker(MARKS[item.name])\n"
+    names = {"test_finds": "nightly", "test_also_finds": "chaos"}
+    write(finders.parent / "planted", {"conftest.py": f"MARKS = {names}\n{marks}"})
+    assert find("finds", "also_finds")[0] == 1
+    assert read_finders(finders) == {}
+
+
 def test_nothing_is_recorded_unless_asked(find, finders: Path) -> None:
     assert find("finds", record=False)[0] == 0
     assert read_finders(finders) == {}

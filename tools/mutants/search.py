@@ -15,6 +15,8 @@ from typing import Final
 
 from tools.mutants.planting import ROOT, Mutant, PlantingError, environment, planted, tests_for
 
+IN_CI: Final = "not nightly and not chaos"
+"""The marker expression for the cases that `.ci/run` runs. Only these count as finders."""
 TEST_S_MAX: Final = 60
 SET_ASIDE_MAX: Final = 3
 """The search gives up after this many tests that hang, or that also fail without the mutant."""
@@ -85,6 +87,7 @@ async def first_stop(tree: Path, tests: Sequence[str], without: Sequence[str] = 
         *(sys.executable, "-m", "pytest", "-x", "-vv", "-p", "no:cacheprovider"),
         # Exit on a timeout: Hypothesis would treat an exception as just another failing example.
         *(f"--timeout={TEST_S_MAX}", "--timeout-method=thread", *tests),
+        *("-m", IN_CI),
         # With all their parameters, which would most likely hang too.
         *(f"--deselect={test.partition('[')[0]}" for test in without),
         cwd=tree,
