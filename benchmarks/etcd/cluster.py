@@ -17,7 +17,6 @@ from kvstore.local.plan import free_ports
 
 _HOST: Final = "127.0.0.1"
 _READY_TIMEOUT_S: Final = 120.0
-_STOP_TIMEOUT_S: Final = 10.0
 # etcd keeps every revision until it is compacted, and by default rejects writes at 2 GiB. The
 # benchmark must not hit that quota.
 _QUOTA_BYTES: Final = 8 << 30
@@ -28,7 +27,8 @@ class EtcdCluster:
 
     `ports` has the nodes' client ports, then their peer ports, then the ports at which their peers
     reach them. `wrapper` returns a command that execs the node with the given data directory.
-    `hosts` has the nodes' IP addresses, if they are not on loopback.
+    `hosts` has the nodes' IP addresses, if they are not on loopback. A node that has not exited
+    `stop_timeout_s` after SIGTERM is killed; a leader waits for a successor for seconds.
     """
 
     def __init__(
@@ -40,11 +40,13 @@ class EtcdCluster:
         hosts: Sequence[str] = (),
         wrapper: Callable[[Path], Sequence[str]] = lambda _data_dir: (),
         flags: Sequence[str] = (),
+        stop_timeout_s: float = 10.0,
     ) -> None:
         self._ports = ports
         self._hosts = hosts or [_HOST] * nodes
         self._wrapper = wrapper
         self._flags = flags
+        self._stop_timeout_s = stop_timeout_s
         self._folder = folder
         self._nodes = nodes
         self._processes: list[subprocess.Popen[bytes]] = []
@@ -133,7 +135,7 @@ class EtcdCluster:
             process.terminate()
         for process in self._processes:
             try:
-                process.wait(_STOP_TIMEOUT_S)
+                process.wait(self._stop_timeout_s)
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()

@@ -40,15 +40,19 @@ class CpuQuota:
 
     def __init__(self, group: Path, period_ms: int) -> None:
         self._group = group
-        self._period_us = 1000 * period_ms
+        self._period_ms = period_ms
 
-    def set(self, share: float | None) -> None:
-        """Allows this share of a core in each period; None lifts the limit."""
-        quota_us = None if share is None else round(share * self._period_us)
+    def set(self, share: float | None, period_ms: int | None = None) -> None:
+        """Allows this share of a core in each period; None lifts the limit.
+
+        Linux refuses a quota below 1 ms, so a small share needs a longer `period_ms`.
+        """
+        period_us = 1000 * (period_ms or self._period_ms)
+        quota_us = None if share is None else round(share * period_us)
         if (self._group / "cpu.max").exists():  # version 2
-            self._write("cpu.max", f"{quota_us or 'max'} {self._period_us}")
+            self._write("cpu.max", f"{quota_us or 'max'} {period_us}")
         else:
-            self._write("cpu.cfs_period_us", str(self._period_us))
+            self._write("cpu.cfs_period_us", str(period_us))
             self._write("cpu.cfs_quota_us", str(quota_us or -1))
 
     def _write(self, name: str, text: str) -> None:

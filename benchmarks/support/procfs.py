@@ -19,6 +19,21 @@ def cpu_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
 
 
+def exact_cpu_seconds(pid: int) -> float:
+    """Returns the CPU time of the running threads of a process, without rounding to clock ticks."""
+    total_ns = 0
+    for path in Path(f"/proc/{pid}/task").glob("*/schedstat"):
+        with suppress(OSError):  # exited meanwhile
+            total_ns += int(path.read_bytes().split()[0])
+    return total_ns / 1e9
+
+
+def idle_seconds() -> float:
+    """Returns the time since boot in which a core had nothing to run, summed over all cores."""
+    idle, iowait = map(int, Path("/proc/stat").read_bytes().split()[4:6])
+    return (idle + iowait) / _TICKS_PER_S
+
+
 def cpu_seconds_of(pids: Iterable[int]) -> float:
     """Returns the total CPU time of several processes."""
     return sum(map(cpu_seconds, pids))

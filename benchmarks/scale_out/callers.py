@@ -1,0 +1,129 @@
+"""A client process with many independent callers, each with an `AsyncClient` of its own.
+
+Uses the line protocol of `kvstore.proof.bench.processes` on standard input and output, once for
+each run. The Go program in `benchmarks/etcd` makes the same calls on etcd.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import json
+import sys
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from random import Random
+from typing import Final
+
+import uvloop
+
+from kvstore import AsyncClient, AsyncTransaction, KVStoreError
+from kvstore.proof.bench.outcome import SECOND_NS, LoadResult
+from kvstore.proof.bench.workloads import BenchOperation, key_of
+
+KEYS: Final = 5000
+VALUE_BYTES: Final = 256
+TIMEOUT_S: Final = 30
+_COUNTERS: Final = 10_000
+_KEYS_IN_ALL_PARTITIONS: Final = [key_of(number) for number in range(100)]
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """The load of one run."""
+
+    call: str
+    callers: int
+    seconds: float
+    warm_up_s: float
+    seed: int
+    shares_clients: bool = False
+    """Applies only to etcd."""
+
+
+def tagged_key_of(number: int) -> bytes:
+    """Returns a key that shares its hash tag with nine others."""
+    key = key_of(number)
+    return b"{%s}%s" % (key[:-1], key[-1:])
+
+
+class Caller:
+    """Makes calls on random keys through one client."""
+
+    def __init__(self, kv: AsyncClient[bytes], seed: int) -> None:
+        random = Random(seed)
+        self._kv, self._below, self._value = kv, random.randrange, random.randbytes(VALUE_BYTES)
+        self.calls: dict[str, Callable[[], Awaitable[object]]] = {
+            "put": lambda: kv.put(key_of(self._below(KEYS)), self._value),
+            "get": lambda: kv.get(key_of(self._below(KEYS))),
+            "transfer": self._transfer,
+            "list-10": lambda: self._list(key_of),
+            "list-tagged": lambda: self._list(tagged_key_of),
+        }
+
+    async def _transfer(self) -> None:
+        keys = f"a/{self._below(_COUNTERS)}", f"b/{self._below(_COUNTERS)}"
+
+        async def increment_both(txn: AsyncTransaction[bytes]) -> None:
+            for key in keys:
+                txn.put(key, b"%d" % (int(await txn.get(key) or 0) + 1))
+
+        await self._kv.run(increment_both)
+
+    async def _list(self, name: Callable[[int], bytes]) -> None:
+        found = [each async for each in self._kv.scan(prefix=name(self._below(KEYS))[:-1])]
+        if len(found) != 10:
+            raise SystemExit(f"a listing has {len(found)} keys instead of 10")
+
+
+async def repeat(calls: Sequence[Callable[[], Awaitable[object]]], run: Run) -> LoadResult:
+    """Repeats each of `calls`. As in load.go, a call counts if it ends within the measured time."""
+    outcome = LoadResult([BenchOperation.READ], run.seconds)  # no table shows the kind
+    (latencies,) = outcome.by_kind.values()
+    from_ns = time.monotonic_ns() + int(run.warm_up_s * SECOND_NS)
+    end_ns = from_ns + int(run.seconds * SECOND_NS)
+
+    async def keep_calling(call: Callable[[], Awaitable[object]]) -> None:
+        while (began_ns := time.monotonic_ns()) < end_ns:
+            try:
+                await call()
+            except KVStoreError as problem:
+                outcome.failures[type(problem).__name__] += 1
+                continue
+            if from_ns <= (done_ns := time.monotonic_ns()) <= end_ns:
+                latencies.record(done_ns - began_ns)
+
+    await asyncio.gather(*map(keep_calling, calls))
+    outcome.elapsed_s = run.seconds
+    return outcome
+
+
+async def serve(endpoints: str, clients: int) -> None:
+    """Connects the clients. For each run that it reads, waits for "go", and prints the outcome."""
+    async with AsyncExitStack() as stack:
+        pool = [
+            await stack.enter_async_context(AsyncClient(endpoints, timeout_s=TIMEOUT_S))
+            for _ in range(clients)
+        ]
+        for kv in pool:  # connects to each leader, and opens a write session in each partition
+            await kv.put_many(dict.fromkeys(_KEYS_IN_ALL_PARTITIONS, bytes(VALUE_BYTES)))
+        gc.freeze()  # a program would not have to scan the objects of all these clients
+        _report({"ready": True})
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            run = Run(**json.loads(line))
+            callers = [Caller(kv, run.seed + at) for at, kv in enumerate(pool[: run.callers])]
+            _report({"ready": True})
+            if await asyncio.to_thread(sys.stdin.readline) != "go\n":
+                return
+            outcome = await repeat([each.calls[run.call] for each in callers], run)
+            _report({"outcome": outcome.to_wire()})
+
+
+def _report(message: dict[str, object]) -> None:
+    print(json.dumps(message), flush=True)
+
+
+if __name__ == "__main__":
+    uvloop.run(serve(sys.argv[1], int(sys.argv[2])))

@@ -1,0 +1,162 @@
+"""Measures whether more nodes serve more calls, beside etcd.
+
+Each node gets `--share` of a core from a cgroup, as if it had a slow machine of its own. That needs
+root, and the cpu controller of cgroup v1 or v2. All clusters get the same callers, each with a
+client of its own; listings get a quarter of them, and transfers run for longer. A round starts
+each cluster anew, in shuffled order. The clusters of three nodes are also measured while one node
+keeps a quarter of its share.
+
+A run counts only if a node has used up its quota, and neither the load nor the host their CPU time.
+Otherwise the run is repeated, and after three attempts the benchmark exits with code 1.
+
+Saves a chart beside the result, as NAME.svg.
+
+example:
+  python -m benchmarks scale-out --only kvstore-3,kvstore-9 --rounds 3
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from dataclasses import replace
+from typing import Final
+
+from benchmarks.etcd.build import missing_packages, require_recent_etcd
+from benchmarks.etcd.run import shuffled_rounds
+from benchmarks.scale_out.callers import KEYS, VALUE_BYTES, Run
+from benchmarks.scale_out.cases import LAYOUTS, THROTTLE_FACTOR, Layout, Setting
+from benchmarks.scale_out.chart import chart
+from benchmarks.scale_out.clusters import (
+    PERIOD_MS,
+    LimitedCluster,
+    Result,
+    etcd_cluster,
+    kvstore_cluster,
+    limited,
+)
+from benchmarks.scale_out.tables import Results, page
+from benchmarks.support import report
+from benchmarks.support.cgroups import cpu_quota
+from benchmarks.support.conditions import CONDITIONS
+from benchmarks.support.machine import machine_info
+from benchmarks.support.options import parser_for
+
+_ATTEMPTS: Final = 3
+_REACTION_S: Final = 10.0
+"""How long a store has to react to a throttled node, under load, before the measurement."""
+_CALLERS_MIN: Final = 4
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Runs the benchmark, and returns its exit code."""
+    args = parse(arguments)
+    layouts = {each.name: each for each in LAYOUTS if each.name in args.only.split(",")}
+    with cpu_quota(os.getpid(), PERIOD_MS):
+        pass  # exits with advice before anything has started
+    about = machine_info() | {"keys": KEYS, "value_bytes": VALUE_BYTES, "period_ms": PERIOD_MS}
+    about |= {name: value for name, value in vars(args).items() if name not in ("name", "only")}
+    if any(each.store == "etcd" for each in layouts.values()):
+        about["etcd"] = require_recent_etcd()
+        if missing := " ".join(missing_packages()):
+            raise SystemExit(f"missing Debian packages: {missing} (apt-get install {missing})")
+    runner = Runner(args)
+    for number, order in enumerate(shuffled_rounds(list(layouts), args.rounds, "scale-out")):
+        for name in order:
+            runner.measure(layouts[name], number)
+    return runner.save(about)
+
+
+def parse(arguments: Sequence[str]) -> argparse.Namespace:
+    """Returns the options. Raises SystemExit."""
+    names = [each.name for each in LAYOUTS]
+    parser = parser_for("scale-out", __doc__)
+    parser.add_argument("--rounds", type=int, default=7, help="runs of each case (7)")
+    parser.add_argument("--seconds", type=float, default=2.0, help="duration of a run (2)")
+    parser.add_argument("--warm-up", type=float, default=0.8, help="seconds before a run (0.8)")
+    parser.add_argument("--share", type=float, default=0.12, help="of a core, per node (0.12)")
+    parser.add_argument("--callers", type=int, default=144, help="for each cluster (144)")
+    parser.add_argument("--only", default=",".join(names), help="clusters (%(default)s)")
+    args = parser.parse_args(arguments)
+    if unknown := set(args.only.split(",")) - set(names):
+        parser.error(f"there is no cluster {min(unknown)!r}; there are {', '.join(names)}")
+    if min(args.rounds, args.seconds) <= 0 or args.warm_up < 0 or args.callers < _CALLERS_MIN:
+        parser.error(f"give positive --rounds and --seconds, and {_CALLERS_MIN} --callers or more")
+    if not 1 / PERIOD_MS <= args.share <= 1:
+        parser.error(f"--share must be between {1 / PERIOD_MS} and 1")
+    return args
+
+
+class Runner:
+    """Measures clusters, and collects their results."""
+
+    def __init__(self, args: argparse.Namespace) -> None:
+        self._args = args
+        self.results: Results = {}
+        self.problems: list[str] = []
+        """The runs in which the nodes were not the limit, even in the last attempt."""
+        self._repeated = 0
+
+    def measure(self, layout: Layout, round_number: int) -> None:
+        """Starts a cluster, and makes one run of each of its cases."""
+        if layout.store == "etcd":
+            start = etcd_cluster(layout.nodes)
+        else:
+            start = kvstore_cluster(layout.nodes, layout.partitions, self._args.callers)
+        with limited(start, self._args.share) as cluster:
+            for setting in (Setting.USUAL, *layout.settings):
+                self._measure_setting(cluster, layout, setting, round_number)
+
+    def _measure_setting(
+        self, cluster: LimitedCluster, layout: Layout, setting: Setting, round_number: int
+    ) -> None:
+        throttled = cluster.throttled(THROTTLE_FACTOR, is_leader=setting is Setting.SLOW_LEADER)
+        with throttled if setting.is_throttled else nullcontext():
+            for position, call in enumerate(layout.calls(setting)):
+                run = self._plan(call, setting, round_number)
+                if setting.is_throttled and position == 0:
+                    run = replace(run, warm_up_s=_REACTION_S)
+                title = ", ".join(filter(None, (layout.name, setting.value, call)))
+                result = self.attempt(cluster.measure, run, f"round {round_number + 1}, {title}")
+                self.results.setdefault((layout, setting, call), []).append(result)
+
+    def _plan(self, call: str, setting: Setting, round_number: int) -> Run:
+        args, is_slow = self._args, call == "transfer"
+        divisor = 3 if setting is Setting.FEW_CALLERS else 4 if call.startswith("list-") else 1
+        return Run(
+            call,
+            args.callers // divisor,
+            # A transfer can take a second, and all callers begin theirs at the same moment.
+            args.seconds * (2 if is_slow else 1),
+            args.warm_up * (3 if is_slow else 1),
+            seed=round_number * args.callers,
+            shares_clients=setting is Setting.SHARED_CLIENTS,
+        )
+
+    def attempt(self, measure: Callable[[Run], Result], run: Run, title: str) -> Result:
+        """Returns the first result of `run` in which the nodes were the limit, or else the last."""
+        for attempt in range(_ATTEMPTS):
+            result = measure(run)
+            self._repeated += attempt > 0
+            print(f"{title}: {result}", flush=True)
+            if result.problem is None:
+                return result
+        self.problems.append(f"{title}: {result.problem}")
+        return result
+
+    def save(self, about: dict[str, object]) -> int:
+        """Saves the result and its chart, and returns the exit code. A failed benchmark gets a
+        page of its own, and no chart."""
+        if CONDITIONS.failed:
+            self.problems.append(f"{CONDITIONS.failed} calls failed")
+        name, tables = self._args.name.removesuffix(".md"), page(self.results)
+        if self.problems:
+            name += "-failed"
+            tables += "\n## Failed\n\n" + "".join(f"- {each}\n" for each in self.problems)
+        else:
+            picture = chart(self.results, self._args.share, self._args.callers)
+            (report.RESULTS / f"{name}.svg").write_text(picture, encoding="utf-8")
+        report.write_report(name, "More nodes", about | {"repeated runs": self._repeated}, tables)
+        return int(bool(self.problems))
