@@ -26,6 +26,8 @@ DRAIN_TICKS_MAX: Final = 20
 """The longest retry delay that a refused caller is given."""
 PARTITION_REQUESTS_MIN: Final = 64
 """A partition with fewer requests in flight is never refused for exceeding its share."""
+_PEERS_PER_GROUP: Final = 4
+"""Checking the voters of one group costs about as much as checking this many peers."""
 _KEPT_TICKS_MAX: Final = 40
 """A settled request is forgotten within this many ticks, however far away its expiry is."""
 _RATE_WEIGHT: Final = 1 / 8
@@ -231,10 +233,16 @@ class Admission:
             lambda voter: self._contacts.is_reachable(replica_of(voter), within_ticks),
         )
 
-    def may_all_commit(self) -> bool:
-        """Whether every peer is reachable and can store entries, so that every group may commit."""
+    def may_all_commit(self, groups: int) -> bool:
+        """Whether every peer is reachable and can store entries, so that every group may commit.
+
+        Returns False if it is cheaper to check the voters of each of the `groups` with writes. A
+        voter of the meta group has all nodes as peers.
+        """
         within_ticks, contacts = self._majority_within_ticks, self._contacts
-        return all(contacts.can_store_entries(peer, within_ticks) for peer in contacts.peers)
+        if len(peers := contacts.peers) > _PEERS_PER_GROUP * groups:
+            return False
+        return all(contacts.can_store_entries(peer, within_ticks) for peer in peers)
 
     def may_commit(self, replica: Replica) -> bool:
         """Whether a majority of the voters was heard from recently and can store entries."""

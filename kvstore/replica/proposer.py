@@ -135,7 +135,7 @@ class Proposer(HostPart):
 
         Call this at the start of a round (iteration of the host's main loop).
         """
-        may_all_commit = self._admission.may_all_commit()
+        may_all_commit = self._admission.may_all_commit(len(self._writers))
         for group, replica in list(self._writers.items()):
             if replica.is_paused or replica.snapshot_pauses:
                 continue

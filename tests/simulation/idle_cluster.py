@@ -69,7 +69,7 @@ class IdleCluster:
         no_load = ClientLoad(0, 0, 1, 1.0, 1.0, 0, 0.0, 0.0, 1)
         self.kernel: Final = Kernel(1, RunTrace())
         shape = RunConfig(nodes, settings, NetworkConditions(), _DISK_S, no_load, 0.0)
-        self.cluster: Final = SimulatedCluster(self.kernel, shape, ())
+        self.cluster: Final = SimulatedCluster(self.kernel, shape, (), may_evict_early=False)
 
     def wait(self, seconds: float) -> None:
         """Advances the simulation by `seconds`."""
@@ -96,11 +96,9 @@ class IdleCluster:
             node.level = level
             node.start()
         self.until(lambda: self._choose_voters(level))
-        self.until(
-            lambda: all(
-                len(node.host.replicas[META_GROUP].voters) == VOTERS for node in self.cluster.nodes
-            )
-        )
+        nodes = self.cluster.nodes
+        voters = min(VOTERS, len(nodes))
+        self.until(lambda: all(len(n.host.replicas[META_GROUP].voters) == voters for n in nodes))
         self.wait(_SETTLE_S)
 
     def _choose_voters(self, level: int) -> bool:
@@ -138,7 +136,7 @@ class IdleCluster:
 
 @contextmanager
 def idle_cluster(nodes: int, level: int = LEVEL, **changes: object) -> Iterator[IdleCluster]:
-    """Runs an idle cluster of at least five `nodes`, whose release has feature `level`."""
+    """Runs an idle cluster of `nodes` nodes, whose release has feature `level`."""
     idle = IdleCluster(nodes, **changes)
     with deferred_gc(), logs_to_trace(idle.kernel):
         try:

@@ -436,4 +436,6 @@ class Feed:
         self.subscribers.detach_full()
         subscription.check_started()
         if not subscriber.behind.issuperset(positions):
-            self._reconcile_soon()  # the poll in flight may lack this subscriber's keys
+            # The poll in flight may lack this subscriber's keys. Reconciling walks all partitions,
+            # so wait for the responses of other nodes; the last one reconciles at once.
+            self._reconcile_soon(INTERVAL_S)

@@ -31,11 +31,20 @@ _SESSIONS_MAX: Final = (2, 3, 6, SESSIONS_MAX)
 class SimulatedCluster(ClusterMachines):
     """A simulated cluster, with its nodes, its operator and the checks of node behaviour."""
 
-    def __init__(self, kernel: Kernel, config: RunConfig, checkers: Iterable[object]) -> None:
+    def __init__(
+        self,
+        kernel: Kernel,
+        config: RunConfig,
+        checkers: Iterable[object],
+        *,
+        may_evict_early: bool = True,
+    ) -> None:
+        """With `may_evict_early`, the seed may give the partitions a low limit of sessions."""
         super().__init__(kernel, config, checkers)
         self._sessions_max = kernel.random("sessions").choice(_SESSIONS_MAX)
-        if config.network.bytes_per_s:
-            self._sessions_max = SESSIONS_MAX  # an eviction would fail the check of service
+        # On thin links, an eviction would fail the check of service.
+        if config.network.bytes_per_s or not may_evict_early:
+            self._sessions_max = SESSIONS_MAX
         self.step_downs: Final = StepDownChecker(self)
         self.operator: Final = SimulatedOperator(self)
         self.quorums: Final = QuorumTracker(self, self.operator)
