@@ -27,6 +27,10 @@ def test_up_says_how_compose_adds_a_gateway(command, tmp_path, first_port):
     assert "`docker compose up -d http` adds a gateway" in error_line(finished)
 
 
+def test_the_port_of_every_node_of_compose_gets_that_advice():
+    assert all("`docker compose down`" in compose.advice_for_port(7000 + n) for n in (1, 2, 3))
+
+
 def test_a_gateway_says_how_to_free_a_port_that_compose_publishes(monkeypatch, tmp_path):
     monkeypatch.setattr(gateways, "is_port_free", lambda _host, _port: False)
     for gateway in gateways.GATEWAYS.values():

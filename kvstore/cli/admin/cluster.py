@@ -81,7 +81,9 @@ def add_status(parser: Parser) -> None:
     """
     parser.switch("--check", "Exit with code 1 if anything is wrong, and say what.")
     parser.switch(
-        "--wait", "First wait until all nodes respond, and all replicas exist and have caught up."
+        "--wait",
+        "First wait until all nodes respond, and all replicas exist and have caught up."
+        " --timeout does not limit this wait.",
     )
     parser.set_defaults(run=_status)
 
