@@ -309,13 +309,16 @@ own() { docker image inspect --format '{{.Id}}' kvstore && docker ps --quiet "${
 own_before=$(own)
 release chaos
 chaos=(env -u KVSTORE_ENDPOINTS -u KVSTORE_TIMEOUT "$kvstore" chaos --compose docker-compose.yml --seed $$)
-of_chaos=(--quiet --filter "label=com.docker.compose.project=kvstore-chaos-$$")
+of_chaos=(--quiet --filter "name=kvstore-chaos-$$-")
 chaos_is_gone() {
     [ -z "$(docker ps --all "${of_chaos[@]}"; docker volume ls "${of_chaos[@]}"
-        docker images --quiet "kvstore-chaos:$$")" ]
+        docker images --quiet "kvstore-chaos:$$-*")" ]
 }
 refused=$("${chaos[@]}" --nodes 5 2>&1) && expect refused "$refused"
 [[ $refused == *"docker-compose.yml has 3"* ]]
+sed "/^volumes:/,\$s/^  n1:/& {name: ${COMPOSE_PROJECT_NAME}_n1}/" docker-compose.yml >named.yml
+refused=$("${chaos[@]}" --compose named.yml 2>&1) && expect refused "$refused"
+[[ $refused == *"your volume ${COMPOSE_PROJECT_NAME}_n1"* ]]
 outside "${chaos[@]}" --duration 5 --rate 100 --workload register,counter --report "$scratch/chaos" |
     tee "$scratch/chaos.out"
 grep -q '^  faults: .* leader-kill' "$scratch/chaos.out"

@@ -35,6 +35,10 @@ _PORT_VARIABLES: Final = (
 )
 _NODE_ID: Final = re.compile(r"^ +KVSTORE_NODE_ID: (.+)", re.MULTILINE)
 """Matches a node's name in the output of `docker compose config`."""
+_VOLUMES: Final = re.compile(r"^volumes:\n(?: .*\n)*", re.MULTILINE)
+_VOLUME_NAME: Final = re.compile(r"^    name: (.+)", re.MULTILINE)
+_DATA_FOLDER: Final = re.compile(r"(?:source: |- )(/.*)(?:\n +target: |:)/var/lib/kvstore")
+"""Matches a folder of this machine with a node's data, as Compose 2 or Compose 1 prints it."""
 
 
 @dataclass(slots=True)
@@ -59,12 +63,14 @@ class ComposeTarget(ChaosTarget):
     name = "compose"
 
     def __init__(self, file: Path, seed: int, nodes: int | None = None) -> None:
-        """Raises ConfigurationError without Docker or the file, or unless the file has `nodes`."""
+        """Raises ConfigurationError without Docker or the file, unless the file has `nodes`, or if
+        the run would use existing data."""
         super().__init__()
         if not file.is_file():
             raise ConfigurationError(f"compose is {file}, and there is no such file")
-        self._compose = [*_compose_command(), "-f", str(file), "-p", f"kvstore-chaos-{seed}"]
-        image = f"kvstore-chaos:{seed}"
+        run = f"{seed}-{os.getpid()}"  # two runs may have one seed
+        self._compose = [*_compose_command(), "-f", str(file), "-p", f"kvstore-chaos-{run}"]
+        image = f"kvstore-chaos:{run}"
         self._remove_image = ["docker", "image", "rm", image]
         self.has_own_image: Final = IMAGE_VARIABLE in file.read_text(errors="replace")
         """Whether the run can build the image without replacing the user's."""
@@ -73,7 +79,14 @@ class ComposeTarget(ChaosTarget):
         self._containers: dict[str, _Container] = {}
         self._stopped: set[str] = set()
         self._logs_folder = Path(LOGS_FOLDER)
-        if nodes is not None and nodes != (count := self._count_nodes()):
+        config = self._run_compose("config")
+        if existing := _existing_data(config):
+            raise ConfigurationError(
+                f"{file} mounts your {existing[0]}, which the run would change or delete: use a"
+                " copy of the file whose volumes have no `name`, `external` or path"
+            )
+        count = sum(PLACEHOLDER not in name for name in _NODE_ID.findall(config))
+        if nodes not in (None, count):
             raise ConfigurationError(
                 f"--nodes is {nodes}, but {file} has {count}: leave --nodes or --compose out"
             )
@@ -95,9 +108,9 @@ class ComposeTarget(ChaosTarget):
     async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
         """Builds the image, and starts the containers."""
         self._logs_folder = folder.with_name(LOGS_FOLDER)
-        self._environment |= await in_thread(_free_subnet_and_ports)
         if self.has_own_image:
             await in_thread(self._run_compose, "build", timeout_s=_BUILD_TIMEOUT_S)
+        self._environment |= await in_thread(_free_subnet_and_ports)  # a build takes minutes
         await in_thread(self._run_compose, "up", "-d", timeout_s=_BUILD_TIMEOUT_S)
         ids = (await in_thread(self._run_compose, "ps", "--all", "-q")).split()
         found = json.loads(await in_thread(_run, ["docker", "inspect", *ids])) if ids else []
@@ -168,10 +181,6 @@ class ComposeTarget(ChaosTarget):
                 return f"the container of {node} exited although no fault stopped it"
         return None
 
-    def _count_nodes(self) -> int:
-        names = _NODE_ID.findall(self._run_compose("config"))
-        return sum(PLACEHOLDER not in name for name in names)
-
     def _save_logs(self) -> None:
         for node, container in self._containers.items():
             with suppress(OSError, subprocess.TimeoutExpired):
@@ -192,6 +201,26 @@ class ComposeTarget(ChaosTarget):
             display_name=f"docker compose {words[0]}",
             environment=os.environ | self._environment,
         )
+
+
+def _existing_data(config: str) -> list[str]:
+    """Describes the volumes and data folders in `config` that the run would not get for itself.
+
+    Compose separates projects only by putting a project's name before those of its volumes.
+    """
+    volumes = _run(["docker", "volume", "ls", "--quiet"]).split()
+    names = _VOLUME_NAME.findall("".join(_VOLUMES.findall(config)))
+    return [
+        *(f"volume {name}" for name in names if name in volumes),
+        *(f"folder {path}" for path in _DATA_FOLDER.findall(config) if _may_have_files(path)),
+    ]
+
+
+def _may_have_files(folder: str) -> bool:
+    try:
+        return any(Path(folder).iterdir())
+    except OSError as problem:  # the folder may belong to the containers' user
+        return not isinstance(problem, FileNotFoundError)
 
 
 def _free_subnet_and_ports() -> dict[str, str]:

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 from argparse import Namespace
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -149,8 +150,8 @@ async def test_containers_get_a_subnet_and_ports_that_are_not_in_use(
     with pytest.raises(ConfigurationError, match="no container"):
         await target.open(frozenset(), Path("cluster"))
     await target.close()
-    up, *others = environments
-    assert others == [up] * 3
+    _config, _build, up, *others = environments
+    assert others == [up] * 2
     assert up["KVSTORE_NET"].startswith("172.31.")
     # Docker picks a free port from a range by itself.
     ports = re.findall(r'ports: \["127.0.0.1:(.*):\d+"', COMPOSE_FILE.read_text())
@@ -187,13 +188,14 @@ async def test_a_compose_run_builds_its_own_image_and_keeps_the_logs(docker_call
     await target.open(frozenset(), tmp_path / "cluster")
     assert target.endpoints == "127.0.0.1:12345"
     await target.close()
-    compose = f"kvstore-chaos:7 compose -f {COMPOSE_FILE} -p kvstore-chaos-7"
+    run = f"7-{os.getpid()}"  # another run with this seed must not share the project
+    compose = f"kvstore-chaos:{run} compose -f {COMPOSE_FILE} -p kvstore-chaos-{run}"
     calls = docker_calls()
     assert calls.index(f"{compose} build") < calls.index(f"{compose} up -d")
     assert calls[-3:] == [
         " logs c1",
         f"{compose} down --volumes --timeout 10",
-        " image rm kvstore-chaos:7",
+        f" image rm kvstore-chaos:{run}",
     ]
     assert (tmp_path / "logs/n1.log").read_text() == "last words\n"
 
@@ -220,6 +222,28 @@ def test_only_the_number_of_nodes_in_the_compose_file_is_accepted(docker_calls):
     assert target().name == target("--nodes", "1").name == "compose"
     with pytest.raises(ConfigurationError, match=r"--nodes is 3, but .* has 1: leave --nodes"):
         target("--nodes=3")
+
+
+@pytest.mark.parametrize(
+    ("config", "refused"),
+    [
+        ("volumes:\n  n1:\n    name: mine\n", "volume mine"),
+        ("volumes:\n  n1: {}\n  n2:\n    external: true\n    name: mine\n", "volume mine"),
+        ("    - HERE/used:/var/lib/kvstore/data:rw\n", "folder .*used"),
+        ("        source: HERE/used\n        target: /var/lib/kvstore/data\n", "folder .*used"),
+        ("networks:\n  cluster:\n    name: mine\nvolumes:\n  n1:\n    name: new\n", None),
+        ("    - HERE/new:/var/lib/kvstore/data:rw\n    - HERE/used:/etc/kvstore:ro\n", None),
+    ],
+)
+def test_a_compose_run_leaves_the_users_data_alone(monkeypatch, tmp_path, config, refused):
+    def docker(command, *_, **__):
+        return config.replace("HERE", str(tmp_path)) if command[-1] == "config" else "mine\n"
+
+    (tmp_path / "used/log").mkdir(parents=True)
+    monkeypatch.setattr(shutil, "which", lambda name: name)
+    monkeypatch.setattr(compose_target, "run_command", docker)
+    with pytest.raises(ConfigurationError, match=refused) if refused else nullcontext():
+        ComposeTarget(COMPOSE_FILE, 1)
 
 
 def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:
