@@ -4,6 +4,8 @@ import inspect
 import re
 from dataclasses import fields
 from pathlib import Path
+from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,6 +17,8 @@ from kvstore.codec.change import Action
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations import operation
 from kvstore.operations.operation import WRITE_TYPES, Write, method_name, result_name
+from kvstore.proof.judge.call import Feature, KeyAccess
+from kvstore.proof.workloads.mixed import writes
 from kvstore.service.rpc.handlers import KV
 from tests.process.keys import test_views
 from tests.process.security import test_permission_matrix
@@ -35,8 +39,8 @@ def test_every_write_is_in_the_union():
     classes = {
         each for name, each in vars(operation).items() if name[0] != "_" and inspect.isclass(each)
     }
-    writes = {each for each in classes if issubclass(each, Write)} - {Write}
-    assert writes == set(WRITE_TYPES), "add it to `Operation` in operations/operation.py"
+    declared = {each for each in classes if issubclass(each, Write)} - {Write}
+    assert declared == set(WRITE_TYPES), "add it to `Operation` in operations/operation.py"
 
 
 def test_a_name_of_two_words_is_spelled_as_each_interface_needs():
@@ -101,6 +105,20 @@ def test_the_slow_tests_have_a_case(kind):
     """`make test` does not run them, so it would not learn of the omission from them."""
     assert method_name(kind) in test_views.WRITES, "add a row to WRITES in test_views.py"
     assert kind.__name__ in test_permission_matrix.KEYS, "add a row in test_permission_matrix.py"
+
+
+@each_write
+def test_the_mixed_workload_draws_the_operation(kind):
+    actor = Mock(features=set(Feature), random=Random(1), **{"shared.feature_level": LEVEL})
+    drawn = {writes.draw_action(actor) for _ in range(200)}
+    made = {type(writes.operation_of(KeyAccess(action, b"k", b"1"))) for action in drawn}
+    assert kind in made, "add it to draw_action and operation_of in proof/workloads/mixed/writes.py"
+
+
+@each_write
+def test_the_changelog_names_the_operation(kind):
+    names = f"{method_name(kind)}|{command_name(kind)}"
+    assert has_line("CHANGELOG.md", rf"`[^`\n]*\b({names})\b"), "add a line to CHANGELOG.md"
 
 
 @pytest.mark.parametrize("action", Action)

@@ -1,5 +1,6 @@
 """The table of actions covers every action, and agrees with what each action does."""
 
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -15,8 +16,9 @@ from kvstore.codec.change import (
 )
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.limits import Limits
-from kvstore.errors import Unavailable
-from kvstore.service.kv.validate import check_command
+from kvstore.errors import Unavailable, ValueTooLarge
+from kvstore.operations.operation import encode_mutation
+from kvstore.service.kv.validate import _check_change, check_command
 from tests.storage.model import OPERANDS
 
 
@@ -28,6 +30,27 @@ def test_the_row_of_an_action_agrees_with_its_effect(action):
     assert rules.reveals_value == (one != two)
     assert rules.frees_space == (after_one is None)
     assert (rules.rewrites_value or rules.is_relative) == (after_one != after_two)
+
+
+def oversized(action):
+    """A change whose operand ends in more bytes than a value may have."""
+    return Mutation(action, OPERANDS[action][-1] + bytes(Limits().value_bytes_max + 1))
+
+
+@pytest.mark.parametrize("action", Action)
+def test_a_node_refuses_an_operand_that_is_larger_than_a_value(action):
+    argument = encode_change(oversized(action))
+    with suppress(ValueTooLarge, CodecError):
+        _check_change(decode_change(argument), Limits())
+        pytest.fail("check its size in _check_change of service/kv/validate.py")
+
+
+@pytest.mark.parametrize("action", Action)
+def test_a_client_sends_no_operand_that_is_larger_than_a_value(action):
+    """The node would refuse the whole command, with the writes of other callers in it."""
+    with suppress(ValueTooLarge, CodecError):  # an operand of a fixed size does not decode
+        decode_change(encode_mutation(b"k", oversized(action), Limits())[1])
+        pytest.fail("check its size in encode_mutation of operations/operation.py")
 
 
 def test_an_action_without_a_row_does_not_decode(monkeypatch):

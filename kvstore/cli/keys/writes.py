@@ -169,7 +169,7 @@ def _write(options: Options, args: Namespace) -> int:
     may_be_piped = options.connection is None and not (sys.stdin is None or sys.stdin.isatty())
     hint = "; to read it from standard input, add --stdin" if may_be_piped else ""
     operation: Write[int | PutResult | DeleteResult] = operation_of(args, missing_value_hint=hint)
-    if args.operation in (Put, Append) and (args.stdin or args.argument == b"-"):
+    if _takes_value(args) and (args.stdin or args.argument == b"-"):
         operation = operation_of(args, _standard_input(options, args))
     receipts = ReceiptCollector(args.receipt)
     result = receipts.run(
@@ -200,15 +200,16 @@ def operation_of(
     Each field of the operation comes from the argument of the same name. `from_input` is the value
     if it was read from standard input. Raises ConfigurationError if options conflict.
     """
-    if args.operation in (Put, Append):
+    if _takes_value(args):
+        field = fields(args.operation)[1].name
         values = [each for each in (args.argument, args.literal) if each is not None]
         if len(values) + args.stdin != 1:
-            name = "VALUE" if args.operation is Put else "SUFFIX"
+            name = field.upper()
             problem = f"give only one of {name}, --value and --stdin"
             problem = problem if values else f"missing argument {name!r}{missing_value_hint}"
             command = command_name(args.operation)
             raise ConfigurationError(f"{problem} (see kvstore {command} --help)")
-        args.value = args.suffix = b"".join(values) if from_input is None else from_input
+        setattr(args, field, b"".join(values) if from_input is None else from_input)
     if getattr(args, "if_absent", False) and (args.if_revision, args.if_value) != (None, None):
         raise ConfigurationError("--if-absent excludes --if-revision and --if-value")
     if args.operation is Touch and args.no_ttl is (args.ttl is not None):
@@ -239,7 +240,12 @@ def _add_keep_ttl(parser: Parser) -> None:
     parser.switch("--keep-ttl", "An existing key keeps its expiry; only a new key gets --ttl.")
 
 
+def _takes_value(args: Namespace) -> bool:
+    return hasattr(args, "literal")
+
+
 def _add_value(parser: Parser, metavar: str, text: str) -> None:
+    """Adds the three ways to give a value, which becomes the operation's field after `key`."""
     parser.add_argument("argument", metavar=metavar, nargs="?", type=argument_bytes, help=text)
     parser.literal_option("--value V", f"Take V as {metavar}, even if it is -.", dest="literal")
     parser.switch("--stdin", f"Read {metavar} from standard input, even if that is empty.")
