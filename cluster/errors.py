@@ -59,6 +59,8 @@ WATCHES_DISABLED = "watches are disabled in this cluster"
 """The start of the message with which a node that keeps no history refuses a watch."""
 SWITCHOVER = "switchover"
 """Part of the reason of a read-only prefix whose keys have moved to another cluster."""
+ASKED = "; asked: "
+"""Precedes the list of endpoints in the message of a client that has reached no node."""
 
 
 class InvariantViolation(Exception):

@@ -284,3 +284,11 @@ class IncarnationEnded(KVStoreError):
 
 class CorruptionError(KVStoreError):
     """Bytes on disk are not what was written. The message names the file and the position."""
+
+
+class Quarantined(CorruptionError):
+    """A scrub has found that this node's copy of the Raft group `group` is damaged."""
+
+    def __init__(self, message: str, group: int | None = None) -> None:
+        super().__init__(message)
+        self.group = group

@@ -117,17 +117,15 @@ def hot_keys_to_json(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
     ]
 
 
-def explain_unreachable(problem: str) -> str:
-    """Translates a node's connection error into its likely cause."""
-    if REJOINING in problem:
+def explain_unreachable(node: NodeStatus) -> str | None:
+    """Returns the likely reason why `node` did not respond, or None if it did."""
+    if node.is_rejoining:
         return REJOINING.capitalize()
-    if "DNS lookup" in problem:
-        return problem
-    if any(each in problem for each in ("refused", "Connect call failed")):
+    if node.problem_kind == "refused":
         return "Its process has ended"
-    if any(each in problem for each in ("Deadline", "no answer", "no connection")):
+    if node.problem_kind == "timeout":
         return "Silent: paused or cut off"
-    return problem
+    return node.problem
 
 
 def count_refusals(intervals: Iterable[ClusterActivity]) -> dict[str, int]:
@@ -144,7 +142,7 @@ def _node_record(
     status: ClusterStatus, node: NodeStatus, activity: NodeActivity | None, counts: _ReplicaCounts
 ) -> dict[str, Any]:
     placement = status.shape.nodes.get(node.node_id) if status.shape else None
-    why = node.problem and explain_unreachable(node.problem)
+    why = explain_unreachable(node)
     if node.is_heard:
         why = "Other nodes hear from it"
     is_badly_linked = node.node_id in status.badly_linked_nodes

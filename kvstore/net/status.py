@@ -58,3 +58,11 @@ class CallFailed(Exception):
         self.details = details or code.name
         self.trailers = trailers
         """The trailing metadata, which says for example whether a write may have been applied."""
+
+
+class NotConnected(CallFailed):
+    """A call was not sent, because connecting has failed with an error of the type `cause`."""
+
+    def __init__(self, details: str, trailers: Mapping[str, str], cause: type[Exception]) -> None:
+        super().__init__(Code.UNAVAILABLE, details, trailers)
+        self.cause = cause

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import json
+import socket
+from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from kvstore.client.admin.hot_keys import HotKey
+from kvstore.client.admin.status_fetch import fetch_status
+from kvstore.client.transport.channel import DirectChannel
 from kvstore.cluster.ids import NodeId, PartitionId
 from kvstore.dashboard.activity import (
     OPERATION_KINDS,
@@ -22,8 +27,10 @@ from kvstore.dashboard.page_state import (
     hot_keys_to_json,
     page_state,
 )
+from tests.cluster.partition.maps import map_of
 from tests.dashboard.clusters import cluster_of
 
+MAP = map_of(1, 1)
 IDLE = dict.fromkeys(OPERATION_KINDS, RateAndLatency())
 
 
@@ -44,27 +51,29 @@ def test_a_node_that_is_down_has_no_figures_and_a_reason() -> None:
     assert (down["state"], down["cpu"], down["notes"]) == ("down", None, ["cannot connect"])
 
 
-@pytest.mark.parametrize(
-    ("problem", "reason"),
-    [
-        (
-            "cannot connect to 10.0.0.1:7001: [Errno 111] Connection refused",
-            "Its process has ended",
-        ),
-        (
-            "cannot connect to 10.0.0.1:7001: [Errno 111] Connect call failed",
-            "Its process has ended",
-        ),
-        ("Deadline Exceeded", "Silent: paused or cut off"),
-        ("no connection within 1 s", "Silent: paused or cut off"),
-        (
-            "the node at 10.0.0.1:7001 is replica 4, not 2",
-            "the node at 10.0.0.1:7001 is replica 4, not 2",
-        ),
-    ],
-)
-def test_an_unreachable_node_is_explained_in_plain_words(problem: str, reason: str) -> None:
-    assert explain_unreachable(problem) == reason
+async def explanation_of(address):
+    """What the page says about a node at `address`, which a real client has asked."""
+    nodes = (replace(MAP.nodes[0], address=address),)
+    channel = DirectChannel(address)
+    status = await fetch_status(Mock(to=lambda _: channel), replace(MAP, nodes=nodes), 0.2)
+    await channel.close()
+    return explain_unreachable(status.nodes[0])
+
+
+async def test_a_silent_node_is_told_from_one_that_has_ended():
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        address = f"127.0.0.1:{silent.getsockname()[1]}"
+        assert await explanation_of(address) == "Silent: paused or cut off"
+    with socket.socket() as ended:
+        ended.bind(("127.0.0.1", 0))
+        assert (
+            await explanation_of(f"127.0.0.1:{ended.getsockname()[1]}") == "Its process has ended"
+        )
+
+
+@pytest.mark.parametrize("problem", ["the token was refused", "[Errno 113] Connect call failed"])
+def test_any_other_problem_of_a_node_is_shown_as_it_is(problem):
+    assert explain_unreachable(replace(cluster_of().nodes[0], problem=problem)) == problem
 
 
 def test_stale_figures_are_not_shown() -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import halted_groups, nodes_without_zone, zones_of
 from kvstore.cluster.errors import (
+    ASKED,
     BAD_LINKS,
     FOREIGN_DATA,
     FROZEN_ADVICE,
@@ -238,7 +239,7 @@ def pluralize(number: int, one: str, many: str) -> str:
 
 def _summarize_no_response(status: ClusterStatus | None, problem: str | None) -> HealthSummary:
     if status is None:
-        _, _, asked = (problem or "").partition("; asked: ")
+        _, _, asked = (problem or "").partition(ASKED)
         why = f"Asked: {asked}" if asked else problem or "Contacting the nodes."
         return HealthSummary(Severity.UNKNOWN, "No node has answered yet", (why,))
     nodes = len(status.nodes)

@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Literal
 
 from kvstore.client.admin.hot_keys import HotSpot
 from kvstore.cluster.errors import (
@@ -111,6 +112,8 @@ class NodeStatus:
     """An id that all nodes of one machine share until it reboots. Empty before release 0.6.0."""
     zone: str | None = None
     """The zone in the node's settings. If empty, the node keeps the zone that it had."""
+    problem_kind: Literal["refused", "timeout"] | None = None
+    """Whether nothing listens at the node's address, or the node is silent. None otherwise."""
 
     @property
     def is_reachable(self) -> bool:

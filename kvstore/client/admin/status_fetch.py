@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import fields, replace
 from itertools import compress
-from typing import Final
+from typing import Final, Literal, NamedTuple
 
 from kvstore.client.admin.hot_keys import find_hot_spots
 from kvstore.client.admin.quorums import QuorumReports
@@ -30,7 +30,7 @@ from kvstore.cluster.links import LinkStatus
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.codec.read_only import ReadOnlyPrefix
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.net.status import CallFailed
+from kvstore.net.status import CallFailed, Code, NotConnected
 
 STATUS_TIMEOUT_S: Final = 1.0
 """The timeout for each node's status. The client asks all nodes concurrently."""
@@ -40,7 +40,15 @@ _HEARD_WITHIN_S: Final = 0.8
 _CONNECTING_S: Final = 3.0
 """For this long after its start, a node may not have connected to its peers yet."""
 
-_Responses = dict[NodeId, admin_pb2.StatusResponse | str]
+
+class _Problem(NamedTuple):
+    """Why a node has not responded: `problem` and `problem_kind` of its `NodeStatus`."""
+
+    text: str
+    kind: Literal["refused", "timeout"] | None = None
+
+
+_Responses = dict[NodeId, admin_pb2.StatusResponse | _Problem]
 """Each node's status response, or the reason why there is none."""
 _REPORTED_FIELDS: Final = [
     each.name
@@ -68,7 +76,7 @@ async def fetch_status(
         _node_status(node, responses[node.node_id], is_heard=node.node_id in heard)
         for node in cluster_map.nodes
     )
-    received = [response for response in responses.values() if not isinstance(response, str)]
+    received = [response for response in responses.values() if not isinstance(response, _Problem)]
     members = {META_GROUP: tuple(node.replica for node in cluster_map.nodes)}
     members |= {group_of(info.partition): info.replicas for info in cluster_map.partitions}
     leaders = leaders_in(received)
@@ -135,7 +143,7 @@ async def _ask_nodes(
         began_s = clock()
         found = await _fetch_node_status(connections, cluster_id, node, within_s)
         responses[node.node_id] = found
-        if isinstance(found, str) and clock() - began_s > _HEARD_WITHIN_S:
+        if isinstance(found, _Problem) and clock() - began_s > _HEARD_WITHIN_S:
             late.add(node.node_id)
 
     async def ask(names: Collection[NodeId], within_s: float) -> None:
@@ -145,7 +153,7 @@ async def _ask_nodes(
     await ask({node.node_id for node in nodes}, STATUS_TIMEOUT_S)
     if end_s - clock() < STATUS_TIMEOUT_S / 4:
         return responses, set()
-    answered = {name for name, each in responses.items() if not isinstance(each, str)}
+    answered = {name for name, each in responses.items() if not isinstance(each, _Problem)}
     if not answered:  # the client may be far away
         await ask(set(late), _SECOND_TIMEOUT_S)
     elif suspects := late & _heard_nodes(responses):
@@ -161,7 +169,7 @@ def _heard_nodes(responses: _Responses) -> set[NodeId]:
     return {
         NodeId(link.sender)
         for name, response in responses.items()
-        if not isinstance(response, str)
+        if not isinstance(response, _Problem)
         for link in response.links
         if link.receiver == name and link.silent_s < _HEARD_WITHIN_S
     }
@@ -266,31 +274,49 @@ def _shape(
 
 async def _fetch_node_status(
     connections: ConnectionPool, cluster_id: str, node: NodeInfo, timeout_s: float
-) -> admin_pb2.StatusResponse | str:
+) -> admin_pb2.StatusResponse | _Problem:
     """Returns the status response of `node`, or the reason why there is none."""
     connection = connections.to(node.address)
     try:
         response = await connection.call(STATUS, admin_pb2.StatusRequest(), timeout_s)
     except CallFailed as error:
         if is_placeholder(node.address):
-            return "another node has taken its address, and it has not reported a new one"
-        return classify_error(error).detail
+            return _Problem("another node has taken its address, and it has not reported a new one")
+        return _problem_of(error)
     if response.cluster_id not in ("", cluster_id):
-        return (
+        return _Problem(
             f"the node at {node.address} {FOREIGN_DATA}, {response.cluster_id}. Keep those data,"
             f" and start {node.node_id} on its own directory, or on an empty one with --rejoin"
         )
     if response.replica_id != node.replica:
-        return f"the node at {node.address} is replica {response.replica_id}, not {node.replica}"
+        return _Problem(
+            f"the node at {node.address} is replica {response.replica_id}, not {node.replica}"
+        )
     return response
 
 
+def _problem_of(error: CallFailed) -> _Problem:
+    text = classify_error(error).detail
+    cause = error.cause if isinstance(error, NotConnected) else None
+    if cause is ConnectionRefusedError:
+        return _Problem(text, "refused")
+    is_silent = cause is TimeoutError or error.code is Code.DEADLINE_EXCEEDED
+    return _Problem(text, "timeout" if is_silent else None)
+
+
 def _node_status(
-    node: NodeInfo, response: admin_pb2.StatusResponse | str, *, is_heard: bool
+    node: NodeInfo, response: admin_pb2.StatusResponse | _Problem, *, is_heard: bool
 ) -> NodeStatus:
     address = "" if is_placeholder(node.address) else node.address
-    if isinstance(response, str):
-        return NodeStatus(node.node_id, node.replica, address, response, is_heard=is_heard)
+    if isinstance(response, _Problem):
+        return NodeStatus(
+            node.node_id,
+            node.replica,
+            address,
+            response.text,
+            is_heard=is_heard,
+            problem_kind=response.kind,
+        )
     reported = {name: getattr(response, name) for name in _REPORTED_FIELDS}
     reported["warnings"] = tuple(response.warnings)
     if not response.scrubs:

@@ -57,6 +57,7 @@ from kvstore.client.transport.retry import (
     expired_while_locked,
 )
 from kvstore.cluster import levels
+from kvstore.cluster.errors import ASKED
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.routing import partition_for
@@ -457,7 +458,7 @@ class Dispatcher:
         while True:
             remaining_s = next(left)
             if remaining_s <= 0:
-                raise Unavailable(f"{problem}; asked: {self.refresher.report()}")
+                raise Unavailable(f"{problem}{ASKED}{self.refresher.report()}")
             round_ = self.refresher.request()
             done, _ = await asyncio.wait((round_,), timeout=remaining_s)
             self._check_open()

@@ -10,12 +10,12 @@ from kvstore.client.transport.fork import redirect_to_devnull, register_fork_han
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.net.http2.calls import ClientConnection
-from kvstore.net.http2.connecting import unfinished_lookup
+from kvstore.net.http2.connecting import LookupFailed, unfinished_lookup
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
 from kvstore.net.http2.tunnel import TUNNEL
 from kvstore.net.methods import Method, Q, R
-from kvstore.net.status import CallFailed, Code
+from kvstore.net.status import CallFailed, Code, NotConnected
 from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import TlsCredentials
 
@@ -107,8 +107,8 @@ class DirectChannel:
     @property
     def lookup_problem(self) -> str:
         """The same, if the problem is with the DNS lookup."""
-        dialer = self._dialer
-        return self.problem if dialer.has_lookup_failed else unfinished_lookup(self.address)
+        has_failed = self._dialer.cause is LookupFailed
+        return self.problem if has_failed else unfinished_lookup(self.address)
 
     @property
     def is_handshaking(self) -> bool:
@@ -182,7 +182,8 @@ class DirectChannel:
     def not_connected(self, waited_s: float) -> CallFailed:
         """Returns the error of a call that was not sent, because there is no connection."""
         problem = self.problem or f"no connection within {waited_s:g} s"
-        return CallFailed(Code.UNAVAILABLE, problem, NOT_READ_TRAILERS)
+        cause = LookupFailed if self.lookup_problem else self._dialer.cause or TimeoutError
+        return NotConnected(problem, NOT_READ_TRAILERS, cause)
 
     def peer_address(self) -> tuple[str, int] | None:
         """Returns the peer's IP address and port, or None if there is no connection."""

@@ -64,7 +64,13 @@ from kvstore.datatools.mirror.overlaps import (
     require_no_wider_mirror,
 )
 from kvstore.datatools.mirror.ownership import RestoreWatch
-from kvstore.datatools.mirror.sides import Warn, label_errors, require_distinct
+from kvstore.datatools.mirror.sides import (
+    Warn,
+    keep_label,
+    label_errors,
+    require_distinct,
+    without_label,
+)
 from kvstore.datatools.mirror.state import MirrorState, decode_state
 from kvstore.datatools.mirror.stored_increment import StoredIncrement
 from kvstore.datatools.mirror.strays import DIGEST_BYTES, StrayChanges
@@ -283,7 +289,7 @@ class Mirror:
             try:
                 await self._step(always_mark=always_mark)
             except SourceWentBack as problem:
-                reason = str(problem).removeprefix("source: ")
+                reason = without_label(problem)
                 await self._record_refusal(reason)
                 raise refusal(reason) from None
             except Diverged as problem:
@@ -297,7 +303,8 @@ class Mirror:
                 await asyncio.sleep(RETRY_S)
             except (*_TEMPORARY, *_CLAIM_IN_DOUBT) as problem:
                 if self._now_s() >= until_s:
-                    raise Unavailable(f"{problem}; giving up after {retry_s:g} s") from None
+                    final = Unavailable(f"{problem}; giving up after {retry_s:g} s")
+                    raise keep_label(problem, final) from None
                 if isinstance(problem, _TEMPORARY):
                     self._warn(f"{problem}; trying again")
                 self._failures += 1

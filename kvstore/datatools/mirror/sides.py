@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from datetime import UTC, datetime
 from itertools import count
-from typing import Literal, TypeVar, get_args
+from typing import Final, Literal, TypeVar
 
 from kvstore import AsyncClient, InvalidArgument, KVStoreError, Receipt
 from kvstore.codec.routing import partition_for
@@ -17,6 +17,8 @@ T = TypeVar("T")
 Side = Literal["source", "target"]
 Warn = Callable[[str], None]
 """Receives a message for the operator."""
+_UNLABELLED: Final = "unlabelled_message"
+"""The attribute in which a labelled error keeps its own message. The error keeps its type."""
 
 
 @contextmanager
@@ -25,9 +27,28 @@ def label_errors(side: Side) -> Iterator[None]:
     try:
         yield
     except KVStoreError as problem:
-        if str(problem).partition(": ")[0] not in get_args(Side):
-            problem.args = (f"{side}: {problem}",)
+        add_label(side, problem)
         raise
+
+
+def add_label(side: Side, problem: KVStoreError) -> KVStoreError:
+    """Prefixes the message of `problem` with `side`, unless it has a label, and returns it."""
+    if not hasattr(problem, _UNLABELLED):
+        setattr(problem, _UNLABELLED, str(problem))
+        problem.args = (f"{side}: {problem}",)
+    return problem
+
+
+def keep_label(problem: Exception, reworded: KVStoreError) -> KVStoreError:
+    """Returns `reworded`, whose message begins with that of `problem`, and so has its label."""
+    if hasattr(problem, _UNLABELLED):
+        setattr(reworded, _UNLABELLED, getattr(problem, _UNLABELLED))
+    return reworded
+
+
+def without_label(problem: KVStoreError) -> str:
+    """Returns the message that `problem` had before it got a label."""
+    return getattr(problem, _UNLABELLED, str(problem))
 
 
 async def labelled(side: Side, stream: Stream[T]) -> AsyncGenerator[T, None]:

@@ -26,7 +26,7 @@ from kvstore.codec.byteslist import (
 )
 from kvstore.datatools.bulk.rows import Row, Update
 from kvstore.datatools.bulk.writer import BATCH_KEYS, in_batches
-from kvstore.datatools.mirror.sides import label_errors
+from kvstore.datatools.mirror.sides import add_label, label_errors
 from kvstore.datatools.mirror.state import MirrorState
 from kvstore.datatools.mirror.target import MirrorTarget
 from kvstore.errors import CorruptionError
@@ -109,7 +109,8 @@ class StoredIncrement:
                 found.update(await self._target.client.get_many(k for k in keys if k not in found))
             for key in keys:
                 if key not in found:
-                    raise CorruptionError(f"target: key {key!r} of the stored increment is missing")
+                    missing = CorruptionError(f"key {key!r} of the stored increment is missing")
+                    raise add_label("target", missing)
                 data += found[key]
                 if len(data) >= _LENGTH.size + _LENGTH.unpack_from(data)[0]:
                     yield _decode(bytes(data))

@@ -26,7 +26,7 @@ from kvstore.client.admin.changed_keys import ChangedKeys
 from kvstore.codec.routing import partition_for
 from kvstore.datatools.bulk.rows import Update, is_state_key
 from kvstore.datatools.bulk.scratch import scratch_database
-from kvstore.datatools.mirror.sides import Warn, current_revisions, label_errors
+from kvstore.datatools.mirror.sides import Warn, add_label, current_revisions, label_errors
 from kvstore.datatools.mirror.stored_increment import StoredIncrement
 from kvstore.datatools.mirror.target import MirrorTarget, Write
 from kvstore.redis.tree.layout import is_sweeper_key
@@ -117,7 +117,8 @@ class StrayChanges:
         """
         revisions = await self._catch_up()
         if self.has_gap and revisions is not None:
-            raise HistoryGone("target: it no longer has the changes since the mirror's position")
+            gone = HistoryGone("it no longer has the changes since the mirror's position")
+            raise add_label("target", gone)
         return [key for keys in self._changed.by_partition.values() for key in keys], revisions
 
     def forget(self, through: Mapping[int, int] | None) -> None:

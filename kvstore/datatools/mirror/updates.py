@@ -16,7 +16,7 @@ from kvstore.datatools.bulk.pairs import difference, merge_by_key
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
 from kvstore.datatools.bulk.writer import BATCH_BYTES, BATCH_KEYS
 from kvstore.datatools.mirror.claims import Diverged, require_no_loop
-from kvstore.datatools.mirror.sides import label_errors, labelled
+from kvstore.datatools.mirror.sides import add_label, label_errors, labelled
 from kvstore.datatools.mirror.state import decode_state
 from kvstore.datatools.mirror.strays import is_gateway_key
 from kvstore.datatools.mirror.target import MirrorTarget
@@ -121,11 +121,12 @@ class MarkUpdates:
                 self._cluster = await self._target.client.cluster_map()
             limits = self._cluster.settings
         if len(key) > limits.key_bytes_max or len(record.value) > limits.value_bytes_max:
-            raise InvalidArgument(
-                f"target: key {key[:100]!r}: it has {len(key)} bytes and its value"
+            too_large = InvalidArgument(
+                f"key {key[:100]!r}: it has {len(key)} bytes and its value"
                 f" {len(record.value)}; the limits are {limits.key_bytes_max} and"
                 f" {limits.value_bytes_max}; at the target, {RAISE_LIMIT}"
             )
+            raise add_label("target", too_large)
         return Row(key, record.value, record.expiry_ms)
 
 

@@ -164,7 +164,7 @@ async def _open_any(
 ) -> tuple[str, ClientConnection]:
     """Returns the first of `ips` at which a connection opens, and that connection. With `expected`,
     only these nodes count: an IP address may have been reassigned since."""
-    problems: dict[str, None] = {}
+    problems: dict[str, type[Exception]] = {}
     opened: list[tuple[str, ClientConnection]] = []
 
     async def attempt(target: SocketAddress) -> bool:
@@ -176,7 +176,7 @@ async def _open_any(
                 connection.disconnect("another node was expected")
                 raise ConnectionError(f"another node or cluster is at {target[0]} now")
         except CONNECT_ERRORS as problem:
-            problems[str(problem)] = None
+            problems[str(problem)] = type(problem)
             return False
         _connections.addresses[connection] = target
         opened.append((target[0], connection))
@@ -191,8 +191,10 @@ async def _open_any(
     finally:
         for _ip, connection in opened:
             connection.disconnect("another one is used")
-    reason = "; ".join(problems)
-    raise TimeoutError(reason) if reason == _no_answer(timeout_s) else ConnectionError(reason)
+    reason, causes = "; ".join(problems), set(problems.values())
+    if ConnectionRefusedError in causes:
+        raise ConnectionRefusedError(reason)
+    raise TimeoutError(reason) if causes == {TimeoutError} else ConnectionError(reason)
 
 
 def _no_answer(timeout_s: float) -> str:

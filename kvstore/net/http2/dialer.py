@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvstore.net.http2.calls import ClientConnection
-from kvstore.net.http2.connecting import CONNECT_ERRORS, LookupFailed, connect
+from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.http2.keep_alive import ClientKeepAlive
 from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import TlsCredentials
@@ -70,8 +70,8 @@ class Dialer:
         """Whether TCP has connected, and the handshakes of TLS and HTTP/2 are under way."""
         self.problem = ""
         """Why the last attempt failed, or why no more will be made."""
-        self.has_lookup_failed = False
-        """Whether `problem` is with the DNS lookup."""
+        self.cause: type[Exception] | None = None
+        """The type of the error with which the last attempt failed."""
 
     @property
     def connection(self) -> ClientConnection | None:
@@ -146,11 +146,11 @@ class Dialer:
             )
         except CONNECT_ERRORS as problem:
             self._record_failure(str(problem))
-            self.has_lookup_failed = isinstance(problem, LookupFailed)
+            self.cause = type(problem)
         else:
             self._retire()
             self._connection = connection
-            self.problem, self.has_lookup_failed = "", False
+            self.problem, self.cause = "", None
             self._failures = 0
             self._retry_s = 0.0
             self._keep_alive = ClientKeepAlive(

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from kvstore.cluster.ids import META_GROUP, GroupId, partition_of, replica_of
+from kvstore.cluster.ids import META_GROUP, GroupId, replica_of
 from kvstore.cluster.raft.messages import TimeoutNow
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.commitlog.commit_log import CommitLogFailed
-from kvstore.errors import CorruptionError, KVStoreError, ResourceExhausted
+from kvstore.errors import CorruptionError, KVStoreError, Quarantined, ResourceExhausted
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
@@ -129,12 +129,7 @@ def is_out_of_space(problem: BaseException | None) -> bool:
 
 def is_scrub_report_of(damage: SilentDamage | None, problem: BaseException) -> bool:
     """Returns whether `problem` reports that a scrub found the injected `damage`."""
-    return (
-        damage is not None
-        and isinstance(problem, CorruptionError)
-        and f"a scrub has found the state of partition {partition_of(damage.group)} "
-        in str(problem)
-    )
+    return damage is not None and isinstance(problem, Quarantined) and problem.group == damage.group
 
 
 def may_stop(node: SimulatedNode, problem: BaseException) -> bool:

@@ -7,7 +7,13 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
-from kvstore.redis.core.replies import RedisError, Reply, decode_text, wrong_arity
+from kvstore.redis.core.replies import (
+    RedisError,
+    Reply,
+    UnsupportedCommand,
+    decode_text,
+    wrong_arity,
+)
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.tree.errors import UnreadableCollection
 
@@ -156,9 +162,7 @@ class CommandTable:
             decode_text(first)
         )
         if topic is not None:
-            return RedisError(
-                f"ERR unknown command '{decode_text(name[:128])}': kvstore does not support {topic}"
-            )
+            return UnsupportedCommand(decode_text(name[:128]), topic)
         if first not in self._parent_commands:
             quoted_args = ""
             for word in words[1:]:

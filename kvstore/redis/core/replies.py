@@ -29,6 +29,18 @@ class RedisError(Exception):
     """
 
 
+class WrongArity(RedisError):
+    """A command has too few or too many arguments."""
+
+
+class UnsupportedCommand(RedisError):
+    """Redis has the command `name`, which belongs to a `topic` that kvstore does not support."""
+
+    def __init__(self, name: str, topic: str) -> None:
+        super().__init__(f"ERR unknown command '{name}': kvstore does not support {topic}")
+        self.topic = topic
+
+
 class LimitExceeded(RedisError):
     """A command has exceeded a limit that Redis does not have.
 
@@ -86,7 +98,7 @@ def wrong_type() -> RedisError:
 def wrong_arity(name: str) -> RedisError:
     """Returns the error for too few or too many arguments of the command `name`."""
     display_name = name.lower().replace(" ", "|")
-    return RedisError(f"ERR wrong number of arguments for '{display_name}' command")
+    return WrongArity(f"ERR wrong number of arguments for '{display_name}' command")
 
 
 def decode_text(data: bytes) -> str:

@@ -7,7 +7,14 @@ from typing import Final
 import structlog
 
 from kvstore.redis.core.command import CommandCall, CommandFlag, CommandTable
-from kvstore.redis.core.replies import LimitExceeded, RedisError, Reply, decode_text
+from kvstore.redis.core.replies import (
+    LimitExceeded,
+    RedisError,
+    Reply,
+    UnsupportedCommand,
+    WrongArity,
+    decode_text,
+)
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.scripting import limits
 from kvstore.redis.scripting.conversions import from_script, to_script
@@ -81,7 +88,7 @@ class ScriptRun:
         try:
             call = self._table.parse(words)
         except RedisError as error:
-            return _as_script_error(str(error))
+            return _as_script_error(error)
         if refusal := self._refusal_reason(call, words[0]):
             return RedisError(refusal)
         if CommandFlag.CONNECTION in call.command.flags:
@@ -126,11 +133,10 @@ def _has_block_option(arguments: list[bytes]) -> bool:
     return False
 
 
-def _as_script_error(message: str) -> RedisError:
+def _as_script_error(error: RedisError) -> RedisError:
     """Rewords an unknown-command or arity error the way Redis reports it inside a script."""
-    if message.startswith("ERR wrong number of arguments"):
+    if isinstance(error, WrongArity):
         return RedisError("ERR Wrong number of args calling Redis command from script")
-    _, is_missing, topic = message.partition("': kvstore does not support ")
-    if is_missing:
-        return RedisError(f"{_NOT_ALLOWED}: kvstore does not support {topic}")
+    if isinstance(error, UnsupportedCommand):
+        return RedisError(f"{_NOT_ALLOWED}: kvstore does not support {error.topic}")
     return RedisError("ERR Unknown Redis command called from script")

@@ -27,7 +27,7 @@ from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.peer.host_messages import ScrubHash, ScrubReply
 from kvstore.codec.peer.scrub import is_at_full_speed, is_mark
-from kvstore.errors import CorruptionError, KVStoreError
+from kvstore.errors import CorruptionError, KVStoreError, Quarantined
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.allowance import TickAllowance
 from kvstore.replica.part import HostPart
@@ -334,7 +334,7 @@ class Scrubber(HostPart):
             quarantine(self._engine, group, reason)
         if not self._shared.guard.is_stopped:
             self._shared.outbox.send()  # so that the others learn the verdict
-            self._shared.guard.fail_after_delay(CorruptionError(reason))
+            self._shared.guard.fail_after_delay(Quarantined(reason, group))
 
 
 def _group_name(group: GroupId) -> str:

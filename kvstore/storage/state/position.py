@@ -23,7 +23,7 @@ from typing import Final
 from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import decode_configuration
-from kvstore.errors import CorruptionError
+from kvstore.errors import CorruptionError, Quarantined
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import Keyspace, generation_key, keyspace_prefix, quarantine_key
 
@@ -139,7 +139,7 @@ def quarantine(engine: Engine, group: GroupId, reason: str) -> None:
 
 
 def check_not_quarantined(engine: Engine, group: GroupId) -> None:
-    """Raises CorruptionError, with the reason, when the state of `group` must not be used."""
+    """Raises Quarantined, with the reason, when the state of `group` must not be used."""
     (reason,) = engine.get_many([quarantine_key(group)])
     if reason is not None:
-        raise CorruptionError(reason.decode(errors="replace"))
+        raise Quarantined(reason.decode(errors="replace"), group)

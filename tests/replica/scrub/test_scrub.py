@@ -13,7 +13,7 @@ from kvstore.cluster.scrub import Outcome
 from kvstore.codec.peer.host_messages import ScrubHash, ScrubReply
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.record import HEADER_BYTES
-from kvstore.errors import CorruptionError, ResourceExhausted
+from kvstore.errors import CorruptionError, Quarantined, ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine, MemoryView
 from kvstore.replica.requests import SectionStatus
 from kvstore.replica.scrub import scrub_rounds, scrubber
@@ -237,7 +237,7 @@ def test_a_state_in_quarantine_is_not_used_after_a_restart_either() -> None:
     scrub(world)
     world.tick(LONG_TICKS)
     crashed = world.crash(damaged.replica_id)
-    with pytest.raises(CorruptionError, match="a scrub has found the state of partition 0"):
+    with pytest.raises(Quarantined, match="a scrub has found the state of partition 0"):
         world.start(damaged.replica_id, crashed.files, crashed.engine)
 
 
