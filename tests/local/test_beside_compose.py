@@ -9,6 +9,7 @@ from kvstore.cli.process import local
 from kvstore.errors import ConfigurationError
 from kvstore.local import compose, gateways
 from kvstore.local.plan import HOST, free_ports
+from kvstore.local.processes import ProcessState
 from tests.conftest import error_line
 
 
@@ -51,3 +52,17 @@ def test_down_says_if_another_cluster_still_has_the_port(command, monkeypatch, f
     assert "compose" not in command("local", "down").err
     with socket.create_server((HOST, first_port)):
         assert "`docker compose down`" in command("local", "down").err
+
+
+@pytest.mark.parametrize("words", [("kill", "n1"), ("pause", "n1"), ("status",)])
+def test_a_stopped_cluster_is_not_mistaken_for_the_one_that_has_its_port(
+    command, monkeypatch, tmp_path, first_port, words
+):
+    address, down = f"{HOST}:{first_port}", ProcessState.DOWN
+    n1 = Mock(node_id="n1", state=down, address=address, pid=None)
+    stopped = Mock(addresses={"n1": address}, data_dir=tmp_path)
+    stopped.configure_mock(process_state=lambda _node: down, status=lambda: [n1])
+    monkeypatch.setattr(local, "attach", lambda _args: stopped)
+    assert "compose" not in command("local", *words).err
+    with socket.create_server((HOST, first_port)):
+        assert "For a Compose cluster" in command("local", *words).err

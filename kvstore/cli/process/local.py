@@ -7,7 +7,7 @@ import sys
 import time
 from argparse import Namespace
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from itertools import cycle
 from pathlib import Path
@@ -23,7 +23,7 @@ from kvstore.cli.process.http import require_http_extra
 from kvstore.cli.progress import status_line
 from kvstore.console.printing import print_message, write, write_json, write_line, write_table
 from kvstore.errors import Unavailable
-from kvstore.local.compose import FIRST_PORT, OTHER_COMMANDS
+from kvstore.local.compose import FIRST_PORT, OTHER_COMMANDS, node_ports
 from kvstore.local.gateways import GATEWAYS, HTTP, REDIS, Gateway
 from kvstore.local.plan import HOST, is_port_free
 from kvstore.local.processes import ProcessState
@@ -201,7 +201,9 @@ def _status(options: Options, args: Namespace) -> None:
 
     columns = ("node", "state", "serving", "address", "pid")
     cluster = attach(args)
-    rows = [(r.node_id, r.state.value, r.serving, r.address, r.pid) for r in cluster.status()]
+    nodes = cluster.status()
+    _point_to_compose([each.address for each in nodes if each.state is ProcessState.DOWN])
+    rows = [(r.node_id, r.state.value, r.serving, r.address, r.pid) for r in nodes]
     for name, gateway in GATEWAYS.items():
         if found := gateway.status(cluster.data_dir):
             rows.append((name, found.state.value, found.serving, found.address, found.pid))
@@ -225,7 +227,10 @@ def _node_subcommand(name: str, confirmation: str) -> Callable[[Parser], None]:
         if service := _service(args):
             service.end(name)
         else:
-            getattr(attach(args), name)(args.node)
+            cluster = attach(args)
+            if cluster.process_state(args.node) is ProcessState.DOWN:
+                _point_to_compose([cluster.addresses[args.node]])
+            getattr(cluster, name)(args.node)
         print_message(f"{args.node} {confirmation}")
 
     def add(parser: Parser) -> None:
@@ -329,11 +334,18 @@ def add_down(parser: Parser) -> None:
 
 def _down(_options: Options, args: Namespace) -> None:
     cluster = attach(args)
-    has_first_port = f"{HOST}:{FIRST_PORT}" in cluster.addresses.values()
+    addresses = cluster.addresses
     cluster.down(delete_data=args.delete_data)
     print_message("the cluster is down" + ("; its data is deleted" if args.delete_data else ""))
-    if has_first_port and not is_port_free(HOST, FIRST_PORT):
-        print_message(f"another program still listens on port {FIRST_PORT}. {OTHER_COMMANDS}")
+    _point_to_compose(addresses.values())
+
+
+def _point_to_compose(addresses: Collection[str]) -> None:
+    """Says so if Compose may listen at one of the `addresses` of nodes that are down."""
+    for port in node_ports():
+        if f"{HOST}:{port}" in addresses and not is_port_free(HOST, port):
+            print_message(f"another program listens on port {port}. {OTHER_COMMANDS}")
+            return
 
 
 def add_node_name(parser: Parser) -> None:
