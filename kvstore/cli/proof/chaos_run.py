@@ -23,7 +23,7 @@ from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output, as_record
 from kvstore.cli.proof.verify import JUDGE_S_MAX, exit_code_of_verdict, judge_run, print_checks
 from kvstore.console.printing import print_message, write_json, write_line
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.watchdog import Watchdog
 from kvstore.proof.chaos import NetworkKind
 from kvstore.proof.chaos.compose_target import IMAGE_VARIABLE, ComposeTarget
@@ -77,7 +77,9 @@ def run_chaos(args: Namespace, options: Options) -> int:
         fault_duration_s=args.fault_duration,
         omissions=tuple(omissions),
     )
-    outcome = _run(plan, target)
+    if (outcome := _run(plan, target)) is None:
+        print_message("ended before the cluster had started; nothing was judged")
+        return ExitCode.INTERRUPTED
     print_message("judging the history")
     report, _ = judge_run(folder, JUDGE_S_MAX, None)
     _print_summary(plan, outcome, report, options.output)
@@ -113,8 +115,8 @@ def choose_target(args: Namespace, options: Options) -> ChaosTarget:
     ):
         if is_given:
             raise ConfigurationError(
-                f"--{name} is for a cluster that this command starts itself: leave --endpoints and"
-                " --compose out"
+                f"--{name} is for a cluster of processes that this command starts itself: leave"
+                " --endpoints and --compose out"
             )
     if network is not NetworkKind.PROXY:
         raise ConfigurationError(
@@ -189,9 +191,11 @@ def reproduce_command(
     return words
 
 
-def _run(plan: ChaosPlan, target: ChaosTarget) -> ChaosOutcome:
+def _run(plan: ChaosPlan, target: ChaosTarget) -> ChaosOutcome | None:
+    """Returns the outcome, or None if Ctrl-C has ended a command that starts the cluster."""
+    run = ChaosRun(plan, target)
+
     async def watched() -> ChaosOutcome:
-        run = ChaosRun(plan, target)
         with (
             releasing_memory(),
             removed_on_failure(run.leftovers()) as watchdog,
@@ -201,7 +205,12 @@ def _run(plan: ChaosPlan, target: ChaosTarget) -> ChaosOutcome:
                 return await run.run()
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(watched())
+        try:
+            return runner.run(watched())
+        except Unavailable:
+            if run.is_stopping and not run.recorder.operations:
+                return None
+            raise
 
 
 @contextmanager

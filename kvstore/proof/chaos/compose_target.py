@@ -109,9 +109,9 @@ class ComposeTarget(ChaosTarget):
         """Builds the image, and starts the containers."""
         self._logs_folder = folder.with_name(LOGS_FOLDER)
         if self.has_own_image:
-            await in_thread(self._run_compose, "build", timeout_s=_BUILD_TIMEOUT_S)
+            await in_thread(self._run_compose, "build", may_build=True)
         self._environment |= await in_thread(_free_subnet_and_ports)  # a build takes minutes
-        await in_thread(self._run_compose, "up", "-d", timeout_s=_BUILD_TIMEOUT_S)
+        await in_thread(self._run_compose, "up", "-d", may_build=True)
         ids = (await in_thread(self._run_compose, "ps", "--all", "-q")).split()
         found = json.loads(await in_thread(_run, ["docker", "inspect", *ids])) if ids else []
         self._containers = dict(sorted(filter(None, map(_parse_container, found))))
@@ -194,10 +194,12 @@ class ComposeTarget(ChaosTarget):
     async def _docker(self, *words: str, node: str) -> None:
         await in_thread(_run, ["docker", *words, self._containers[node].id])
 
-    def _run_compose(self, *words: str, timeout_s: float = _TIMEOUT_S) -> str:
+    def _run_compose(self, *words: str, may_build: bool = False) -> str:
+        """Runs a command of Compose. Ctrl-C ends only one that `may_build`, which takes minutes."""
         return run_command(
             [*self._compose, *words],
-            timeout_s,
+            _BUILD_TIMEOUT_S if may_build else _TIMEOUT_S,
+            is_interruptible=may_build,
             display_name=f"docker compose {words[0]}",
             environment=os.environ | self._environment,
         )

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shutil
+import signal
 from argparse import Namespace
 from contextlib import nullcontext
 from pathlib import Path
@@ -24,6 +25,7 @@ from kvstore.proof.chaos.faults.fault import FAULTS, Fault
 from kvstore.proof.chaos.faults.machines import DiskFull
 from kvstore.proof.chaos.faults.network import BridgePartition
 from kvstore.proof.chaos.faults.processes import Kill, PowerCut, PowerCutAll, Wipe
+from kvstore.proof.chaos.leftovers import Leftovers
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.running_target import RunningTarget
 from kvstore.proof.chaos.target import ChaosTarget
@@ -244,6 +246,24 @@ def test_a_compose_run_leaves_the_users_data_alone(monkeypatch, tmp_path, config
     monkeypatch.setattr(compose_target, "run_command", docker)
     with pytest.raises(ConfigurationError, match=refused) if refused else nullcontext():
         ComposeTarget(COMPOSE_FILE, 1)
+
+
+def test_ctrl_c_during_the_build_is_no_failure(command, monkeypatch, tmp_path):
+    interruptible = []
+
+    def docker(words, *_, is_interruptible, **__):
+        interruptible.extend(words[-1:] if is_interruptible else ())
+        if words[-1] == "build":
+            os.kill(os.getpid(), signal.SIGINT)
+            raise Unavailable("docker compose build failed: canceled")
+        return ""
+
+    monkeypatch.setattr(shutil, "which", lambda name: name)
+    monkeypatch.setattr(compose_target, "run_command", docker)
+    monkeypatch.setattr(ComposeTarget, "leftovers", lambda *_: Leftovers())
+    done = command("chaos", "--compose", str(COMPOSE_FILE), "--report", str(tmp_path / "report"))
+    assert (done.code, interruptible) == (130, ["build"])
+    assert "nothing was judged" in done.err
 
 
 def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:
