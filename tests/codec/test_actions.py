@@ -19,7 +19,7 @@ from kvstore.codec.limits import Limits
 from kvstore.errors import Unavailable, ValueTooLarge
 from kvstore.operations.operation import encode_mutation
 from kvstore.service.kv.validate import _check_change, check_command
-from tests.storage.model import OPERANDS
+from tests.storage.model import OPERANDS, Partition, Write
 
 
 @pytest.mark.parametrize("action", Action)
@@ -30,6 +30,16 @@ def test_the_row_of_an_action_agrees_with_its_effect(action):
     assert rules.reveals_value == (one != two)
     assert rules.frees_space == (after_one is None)
     assert (rules.rewrites_value or rules.is_relative) == (after_one != after_two)
+
+
+@pytest.mark.parametrize("action", Action)
+def test_the_model_has_the_effect_of_the_action(action):
+    """`make test` leaves out the long comparisons with the model."""
+    change, model = Mutation(action, OPERANDS[action][-1]), Partition()
+    model.apply(Write(b"k", Mutation(Action.PUT, b"1")))
+    result, value = apply_change(change, b"1")
+    assert model.apply(Write(b"k", change)) is result.status
+    assert [each.value for each in model.records.values()] == ([] if value is None else [value])
 
 
 def oversized(action):

@@ -147,7 +147,7 @@ def test_a_fixed_length_change_is_refused_if_truncated_or_extended(
 
 
 @given(changes)
-def test_a_truncated_change_decodes_only_if_the_cut_is_in_a_put_or_appended_value(
+def test_a_truncated_change_decodes_only_if_the_cut_is_in_a_value(
     change: Mutation,
 ) -> None:
     data = encode_change(change)
@@ -157,7 +157,7 @@ def test_a_truncated_change_decodes_only_if_the_cut_is_in_a_put_or_appended_valu
     for length in range(len(data)):
         if decodes(decode_change, data[:length]):
             assert length >= head
-            assert change.action in (Action.PUT, Action.APPEND)
+            assert decodes(decode_change, data + b"more"), "the operand has a fixed size"
 
 
 @given(change_results)
@@ -182,7 +182,7 @@ def test_arbitrary_bytes_raise_only_codec_error(data: bytes, action: Action, opt
     "data",
     [
         pytest.param("00 00", id="action zero"),
-        pytest.param("06 00", id="an unknown action"),
+        pytest.param("ff 00", id="an unknown action"),
         pytest.param("01 80", id="an unknown option"),
         pytest.param("05 40", id="a touch that keeps the TTL"),
         pytest.param("02 00 00", id="a delete with an operand"),
