@@ -17,7 +17,9 @@ from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.blocking import BLOCKING_WORKLOADS, BlockingCaller, SessionOfManyClients
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.workloads import Workload
+from kvstore.proof.workloads import WORKLOADS, Workload
+from kvstore.proof.workloads.coordination import CoordinationWorkload
+from kvstore.proof.workloads.lifetime import FollowedTtlWorkload
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.security.tls import Tls
 
@@ -29,6 +31,16 @@ _ROLES, _BLOCKING, _ONE_WRITE = 8, 2, 4
 """Of every eight clients, the second is a blocking one, and the fourth is new for each write."""
 _ONE_WRITE_PAUSE_S = 0.1
 """The least mean pause of such a client, since each write costs a thread and new connections."""
+
+
+def create_workload(name: str, prefix: bytes, clients: int) -> Workload:
+    """Returns the workload `name` for a load with this number of `clients`."""
+    if name == FollowedTtlWorkload.name:
+        return FollowedTtlWorkload(prefix)
+    if name == CoordinationWorkload.name and clients < _BLOCKING + 4:
+        # Clients 2 and 6 run the elections, but client 2 may be a blocking one, which cannot.
+        return CoordinationWorkload(prefix, first_client=1)
+    return WORKLOADS[name](prefix)
 
 
 class ChaosLoad:

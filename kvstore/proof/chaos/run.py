@@ -17,7 +17,7 @@ from kvstore.durable import write_durably
 from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.leftovers import LOGS_FOLDER, Leftovers
-from kvstore.proof.chaos.load import ChaosLoad
+from kvstore.proof.chaos.load import ChaosLoad, create_workload
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.redis_load import RedisWorkload
 from kvstore.proof.chaos.rounds import FaultRunner
@@ -26,7 +26,7 @@ from kvstore.proof.chaos.target import ChaosTarget
 from kvstore.proof.chaos.users import ChaosUsers
 from kvstore.proof.chaos.watcher import LeaderMonitor, RecoveryProber, probe_keys
 from kvstore.proof.judge.operation import OpOutcome
-from kvstore.proof.workloads import WORKLOADS, Workload
+from kvstore.proof.workloads import Workload
 from kvstore.proof.workloads.service import ServiceProber
 
 RUN_FILE: Final = "run.json"
@@ -215,7 +215,7 @@ class ChaosRun:
     async def _open_workloads(self, stack: AsyncExitStack) -> list[Workload]:
         """Returns the workloads of the plan, and starts a Redis gateway if it has one."""
         plan = self.plan
-        workloads = [WORKLOADS[name](plan.prefix) for name in plan.workloads]
+        workloads = [create_workload(name, plan.prefix, plan.clients) for name in plan.workloads]
         if not plan.has_redis:
             return workloads
         token = None if self.users is None else await self.users.add_lasting_token("redis")

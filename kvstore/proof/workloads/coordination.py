@@ -40,15 +40,19 @@ class CoordinationWorkload(Workload):
     operations_max = 1
     object_name = b"{%d.%d}"
 
-    def __init__(self, prefix: bytes, step_s_max: float = 30.0) -> None:
-        """A step waits up to `step_s_max` for a fault to end."""
+    def __init__(self, prefix: bytes, step_s_max: float = 30.0, first_client: int = 2) -> None:
+        """A step waits up to `step_s_max` for a fault to end.
+
+        The client with the number `first_client` runs elections, and so does every fourth after it.
+        """
         super().__init__(prefix)
         self._step_s_max = step_s_max
+        self._first_client = first_client
         self._latest = self.all_objects()[0]
 
     async def step(self, session: WorkloadSession, random: Random) -> None:
         """Runs an election. That takes seconds, so three of four clients only read its key."""
-        if session.number % 4 != 2:
+        if (session.number - self._first_client) % 4:
             await self.read_back(session, self._latest)
             return
         self._latest = self.draw_object(random)

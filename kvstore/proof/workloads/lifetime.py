@@ -12,6 +12,11 @@ from kvstore.proof.workloads.workload import Workload
 
 TTL_S: Final = (0.5, 3.0)
 _POLL_S: Final = 0.5
+FOLLOW_SHARE: Final = 0.2
+"""Share of steps that follow a key to its expiry, if no other client is following one."""
+_FOLLOWED_TTL_S: Final = 1.5
+_FOLLOWING_READS: Final = (0.3, 0.6, 0.75, 0.82, 0.87, 1.05, 1.15, 1.3)
+"""When a followed key is read, as shares of its TTL."""
 
 
 class TtlWorkload(Workload):
@@ -48,3 +53,33 @@ class TtlWorkload(Workload):
         """Reads the key until it has expired."""
         while await session.get(key) is not None:  # noqa: ASYNC110 - others end it
             await asyncio.sleep(_POLL_S)
+
+
+class FollowedTtlWorkload(TtlWorkload):
+    """Also follows single keys from their write until after their expiry.
+
+    Under a heavy load, the shared keys are overwritten long before they expire.
+    """
+
+    _is_following = False
+
+    async def step(self, session: WorkloadSession, random: Random) -> None:
+        """Follows a new key, which takes two seconds, or else uses a shared key."""
+        if self._is_following or random.random() >= FOLLOW_SHARE:
+            await super().step(session, random)
+            return
+        self._is_following = True
+        try:
+            await self._follow(session)
+        finally:
+            self._is_following = False
+
+    async def _follow(self, session: WorkloadSession) -> None:
+        """Puts a key that no other client writes, and reads it before and after its expiry."""
+        now_s, value = asyncio.get_running_loop().time, session.new_value()
+        key, began_s = self._prefix + b"followed/" + value, now_s()
+        with session.recording(OpKind.PUT, key, value, ttl_s=_FOLLOWED_TTL_S) as result:
+            result.receipt = await session.put(key, value, ttl=_FOLLOWED_TTL_S)
+        for share in _FOLLOWING_READS:
+            await asyncio.sleep(began_s + share * _FOLLOWED_TTL_S - now_s())
+            await session.get(key)

@@ -10,7 +10,7 @@ from kvstore.client import AsyncClient
 from kvstore.local import LocalCluster
 from kvstore.proof.chaos import watcher
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.workloads import lifetime
+from kvstore.proof.workloads import coordination, lifetime
 from kvstore.proof.workloads.counter import CounterWorkload
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -75,5 +75,15 @@ def test_keys_that_expire_early_are_a_violation(chaos, monkeypatch):
 
     monkeypatch.setattr(AsyncClient, "put", put_briefly)
     monkeypatch.setattr(lifetime, "TTL_S", (600, 600))  # longer than any delay of a busy machine
+    monkeypatch.setattr(lifetime, "FOLLOW_SHARE", 0)
     code, verdict = chaos("--workload", "lifetime", "--clients", "1", "--duration", "2")
     assert (code, verdict["findings"][0]["promise"]) == (1, "no key expires early")
+
+
+def test_a_single_client_runs_elections(chaos, monkeypatch):
+    async def run(_election, _members, _step_s_max):
+        raise Violation("a guarantee", "an election has run")
+
+    monkeypatch.setattr(coordination._Election, "run", run)
+    code, verdict = chaos("--workload", "coordination", "--clients", "1")
+    assert (code, verdict["findings"][0]["detail"]) == (1, "an election has run")
