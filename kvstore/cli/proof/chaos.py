@@ -53,7 +53,7 @@ def add_chaos(parser: Parser) -> None:
     add("--fault-duration", metavar="TIME", type=duration(_WEEK_S), help=text)
     add("--workload", metavar="NAME,…", help="What clients do. [default: all workloads]")
     add("--clients", metavar="N", type=integer(1, 1024), default=8, help="Number of clients.")
-    text = "Maximum operations per second, of all clients together. 0: no limit."
+    text = "Maximum steps per second of all clients. Most steps are one operation. 0: no limit."
     add("--rate", metavar="N", type=number(0, 1_000_000), default=400.0, help=text)
     text = "Folder for the report. [default: ./chaos-SEED, or in $TMPDIR if . is read-only]"
     add("--report", metavar="DIR", type=Path, help=text)

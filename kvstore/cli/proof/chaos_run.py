@@ -145,6 +145,16 @@ def describe_omissions(
             for name in ("nodes", "partitions")
             if _typed(args, name)
         ]
+    else:
+        sentences += [
+            f"ignoring --{name}: it is for a running cluster, which --endpoints names"
+            for name in ("tls-ca", "tls-cert", "tls-key", "token-file")
+            if _typed(args, name)
+        ]
+    if _typed(args, "timeout"):
+        sentences.append("ignoring --timeout: the workloads have their own timeouts")
+    if isinstance(target, LocalTarget) and args.zones > args.nodes:
+        sentences.append(f"using {args.nodes} of --zones {args.zones}: each zone needs a node")
     if isinstance(target, ComposeTarget) and _typed(args, "partitions"):
         sentences.append("ignoring --partitions: the compose file determines their number")
     if isinstance(target, ComposeTarget) and not target.has_own_image:

@@ -286,6 +286,7 @@ def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:
     ("words", "sentence"),
     [
         (("--faults", "flood"), "faults names 'flood'"),
+        (("--faults", ""), "faults is empty"),
         (("--workload", "sorting"), "workload names 'sorting'; it must be one of append, "),
         (("--workload", ","), "workload names none"),
         (("--duration", "0"), "duration"),
@@ -306,6 +307,22 @@ def test_an_invalid_command_line_fails_in_one_sentence_before_anything_is_create
     assert done.code == 2
     assert sentence in error_line(done)
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("words", "start"),
+    [
+        (("--timeout", "9"), "ignoring --timeout: "),
+        (("--tls-ca", "ca.pem"), "ignoring --tls-ca: "),
+        (("--token-file=token",), "ignoring --token-file: "),
+        (("--zones", "5"), "using 3 of --zones 5: "),
+    ],
+)
+def test_an_option_without_effect_is_named(words, start):
+    args = parser_of("chaos").read(words := ("--faults", "none", *words))
+    args.typed_words = words
+    (sentence,) = describe_omissions(args, choose_target(args, Options()), ())
+    assert sentence.startswith(start)
 
 
 def test_a_non_empty_report_folder_is_refused(command: Command, tmp_path: Path) -> None:
