@@ -136,12 +136,12 @@ slow-list: $(READY_DEV) ## Time the tests on an otherwise idle machine, and upda
 #   KVSTORE_CHAOS_ROUNDS   runs of kvstore chaos, two minutes each (10)
 #   KVSTORE_CHAOS_KILLS    leaders killed (20)
 #   KVSTORE_CHAOS_PASSES   passes from three nodes to six and back (10)
-chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they grow and shrink (40 minutes)
+chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they grow and shrink (50 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_kill_rounds.py tests/chaos/test_exactly_once_rounds.py \
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
 		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
 		tests/chaos/test_hundred_nodes.py tests/simulation/test_snapshot_cuts.py \
-		tests/datatools tests/outages -m chaos -s
+		tests/proof/workloads/test_planted_bugs.py tests/datatools tests/outages -m chaos -s
 
 chaos-proxies: $(READY_DEV) ## Inject faults under clients in Python, Node.js and Go, directly and behind nginx, HAProxy and the HTTP gateway (15 minutes)
 	$(BIN)/python -m pytest tests/proxies tests/http -m chaos -s
