@@ -399,7 +399,8 @@ class TxnState:
             large_size = size if needs_reservations(dispatcher, parts, size) else None
         deadline_s = self._context[1]
         if dispatcher.routing.map.level < LEVEL:
-            await require_support(dispatcher, deadline_s, self._writes.changes())
+            calls = self.thread.calls_or(dispatcher)
+            await require_support(calls, deadline_s, self._writes.changes())
         if dispatcher.loop.time() > deadline_s:
             raise too_slow_error()
         if large_size is None:

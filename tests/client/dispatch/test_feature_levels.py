@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore import Touch, Unavailable
+from kvstore import Client, Touch, Unavailable
 from kvstore.cluster.levels import LEVEL
 from kvstore.codec.change import ACTIONS, Action
 
@@ -36,3 +36,16 @@ async def test_an_action_waits_for_the_level_in_its_row(kv, cluster, monkeypatch
     cluster.epoch += 1
     await write(kv)
     assert cluster.calls > calls
+
+
+def test_a_blocking_transaction_waits_for_the_level_too(background, monkeypatch):
+    """Its commit begins in the caller's thread, which has no event loop to fetch the map."""
+    monkeypatch.setitem(ACTIONS, Action.TOUCH, replace(ACTIONS[Action.TOUCH], level=LEVEL))
+    cluster = background.cluster
+    cluster.level = LEVEL - 1
+    with Client(cluster.endpoints) as kv:
+        kv.put("k", "v")
+        with pytest.raises(Unavailable, match="touch needs a newer release on all nodes"):
+            kv.run(lambda txn: txn.touch("k", 5), timeout_s=1)
+        cluster.level, cluster.epoch = LEVEL, cluster.epoch + 1
+        kv.run(lambda txn: txn.touch("k", 5))
