@@ -16,7 +16,8 @@ def transfer_candidates(host: Host, replica: Replica) -> TransferCandidates:
 
     These are the fit voters. Without any, they are the voters that are at least willing to lead.
     """
-    return TransferCandidates(_fit_lags(host, replica) or _willing_lags(host, replica))
+    willing = _willing_lags(host, replica)
+    return TransferCandidates(_fit_lags(host, replica, willing) or willing)
 
 
 def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
@@ -26,7 +27,7 @@ def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
     voter while nobody serves reads, and every later write would wait for that voter too. A voter
     that cannot take over may still count towards that majority (`_helps_successor`).
     """
-    lags, links = _fit_lags(host, replica), host.links
+    lags, links = _fit_lags(host, replica, _willing_lags(host, replica)), host.links
     is_fit = host.contacts.is_fit_to_lead(links.me) and _can_vote_in_time(host, links.me)
 
     def counts(voter: ReplicaId, successor: ReplicaId) -> bool:
@@ -99,12 +100,12 @@ def _willing_lags(host: Host, replica: Replica) -> dict[ReplicaId, int]:
     }
 
 
-def _fit_lags(host: Host, replica: Replica) -> dict[ReplicaId, int]:
-    """Narrows `_willing_lags` by what this node sees before the voters have confirmed it."""
+def _fit_lags(host: Host, replica: Replica, willing: dict[ReplicaId, int]) -> dict[ReplicaId, int]:
+    """Narrows the `willing` voters by what this node sees before they have confirmed it."""
     last = replica.core.last_index
     return {
         peer: lag
-        for peer, lag in _willing_lags(host, replica).items()
+        for peer, lag in willing.items()
         if _can_vote_in_time(host, peer) and not has_backlog(host, replica.group, peer, last - lag)
     }
 

@@ -68,17 +68,14 @@ class HedgingLane(Lane):
         addresses = self._routing.addresses_of([queue.partition for queue in queues])
         self._dispatcher.refresher.request(self.connection.address, addresses)
 
-    @property
-    def _hedge_after_s(self) -> float:
+    def _hedge_after_s(self, at_least_s: float = HEDGE_S_MIN) -> float:
         usual_s = max(self._latency_s, self._fastest_s)
-        return min(HEDGE_S_MAX, max(HEDGE_S_MIN, _HEDGE_LATENCIES * usual_s))
+        return min(HEDGE_S_MAX, max(at_least_s, _HEDGE_LATENCIES * usual_s))
 
     def _hedge_delay_s(self, call: BatchRpc) -> float:
         """Returns when to hedge `call`. A read soon leaves a replica that sends nothing at all."""
-        if self.kind.allows_any_replica and not call.moved_s:
-            usual_s = max(self._latency_s, self._fastest_s)
-            return min(HEDGE_S_MAX, max(SLOW_S, _HEDGE_LATENCIES * usual_s))
-        return self._hedge_after_s
+        is_silent = self.kind.allows_any_replica and not call.moved_s
+        return self._hedge_after_s(SLOW_S if is_silent else HEDGE_S_MIN)
 
     # --- progress
 
@@ -111,7 +108,7 @@ class HedgingLane(Lane):
         asked_s, pause_s = self._loop.time(), SLOW_S
         try:
             request = admin_pb2.StatusRequest()
-            status = await self.connection.call(STATUS, request, 2 * self._hedge_after_s)
+            status = await self.connection.call(STATUS, request, 2 * self._hedge_after_s())
         except CallFailed:
             pass
         else:
@@ -206,7 +203,7 @@ class HedgingLane(Lane):
         routing, replica = self._routing, self.node.replica
         is_silent = quiet_s >= self._hedge_delay_s(call)
         # A response may be queued behind another one that arrives slowly.
-        is_queued = not self.kind.is_write and routing.is_slow(replica, self._hedge_after_s)
+        is_queued = not self.kind.is_write and routing.is_slow(replica, self._hedge_after_s())
         asked = [replica, *[hedge.replica for hedge in call.hedges]]
         targets: dict[Lane, CallSections] = {}
         for queue, section in parts:

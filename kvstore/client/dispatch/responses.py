@@ -175,7 +175,10 @@ class RetryingLane(HedgingLane):
             now_s = self._loop.time()
             self.size.record_call(size, now_s - call.started_s, now_s)
             self._record_progress(call)
-        if call.first is not None and self._loop.time() - call.started_s < self._hedge_after_s / 2:
+        if (
+            call.first is not None
+            and self._loop.time() - call.started_s < self._hedge_after_s() / 2
+        ):
             call.parts[0][0].outbox.hedges.refund()
         if not self.kind.is_write:
             self.size.record_reads(sum([len(each) for _, each in call.parts]), response_bytes)
