@@ -112,7 +112,7 @@ WITHOUT_TOOLS := $(TOOLS:%=--ignore %)
 test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (3 minutes)
 	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) --without-large-packages -m 'not slow and not chaos'
 
-test-all: test test-slow test-tools ## Run test, test-slow and test-tools (40 minutes; installs 1.4 GB; needs a C compiler)
+test-all: test test-slow test-tools ## Run test, test-slow and test-tools (45 minutes; installs 1.4 GB; needs a C compiler)
 
 # pytest exits with 5 if all of the selected tests are nightly or chaos tests.
 test-changed: check ## Run make check, and the tests of the packages changed since BASE (BASE=main)
@@ -120,7 +120,7 @@ test-changed: check ## Run make check, and the tests of the packages changed sin
 		echo "tests for the changes since $(BASE): $${tests:-none}"; \
 		test -z "$$tests" || $(PYTEST) --numprocesses 4 -m 'not nightly and not chaos' $$tests || test $$? = 5
 
-test-slow: $(READY_DEV) ## Run the other tests of the product, with a sample of each campaign (30 minutes)
+test-slow: $(READY_DEV) ## Run the other tests of the product, with a sample of each campaign (35 minutes)
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not nightly and not chaos'
 
 test-nightly: $(READY_DEV) ## Run the rest of the campaigns in tests/nightly.toml (20 minutes)
@@ -140,7 +140,7 @@ chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they 
 	$(BIN)/python -m pytest tests/chaos/test_kill_rounds.py tests/chaos/test_exactly_once_rounds.py \
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
 		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
-		tests/chaos/test_hundred_nodes.py tests/simulation/test_snapshot_cuts.py \
+		tests/chaos/test_hundred_nodes.py \
 		tests/proof/workloads/test_planted_bugs.py tests/datatools tests/outages -m chaos -s
 
 chaos-proxies: $(READY_DEV) ## Inject faults under clients in Python, Node.js and Go, directly and behind nginx, HAProxy and the HTTP gateway (15 minutes)

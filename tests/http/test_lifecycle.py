@@ -142,7 +142,6 @@ def test_a_gateway_notices_a_higher_limit_on_values() -> None:
         assert gateway.http.key("PUT", "a", iter([bytes(3 << 20), b"x"])).status == 413
 
 
-@pytest.mark.chaos
 def test_a_watch_that_has_lost_its_history_starts_over() -> None:
     with (
         LocalCluster(nodes=1, partitions=1, settings={"history_bytes": 1 << 20}) as cluster,

@@ -11,7 +11,7 @@ from kvstore.proof.simulation.faults.snapshot_cuts import INTERRUPTION_KINDS
 from tests.simulation.seeds import run_without_failure
 
 
-@pytest.mark.chaos
+@pytest.mark.timeout(900)
 def test_a_snapshot_transfer_resumes_after_each_kind_of_interruption() -> None:
     counts: Counter[str] = Counter()
     for seed in range(30):

@@ -213,7 +213,7 @@ async def test_a_damaged_node_with_the_last_copy_refuses_to_start_and_keeps_its_
         assert (data / DAMAGED_NAME).exists()
 
 
-@pytest.mark.chaos
+@pytest.mark.usefixtures("cold_nodes")  # the exit code of a warm node is unknown
 async def test_a_repeatedly_damaged_node_refuses_to_start_after_rebuilds_max(
     tmp_path: Path,
 ) -> None:
