@@ -35,6 +35,8 @@ from kvstore.storage.state.intents import Intents
 from tests.simulation import seeds
 from tests.simulation.seeds import Fits, has_three_nodes
 
+pytestmark = pytest.mark.timeout(900)  # a search may run dozens of seeds
+
 WITHOUT_FAULTS = replace(PROFILES["mixed"], fault_kinds=(), drifting_clocks=False)
 
 
