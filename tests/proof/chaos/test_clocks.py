@@ -99,6 +99,7 @@ def test_the_clock_fault_is_refused_for_containers(
     file = tmp_path / "docker-compose.yml"
     file.touch()
     monkeypatch.setattr(compose_target, "_compose_command", lambda: ["docker", "compose"])
+    monkeypatch.setattr(compose_target, "run_command", lambda *_, **__: "")
     target = ComposeTarget(file, 1)
     assert MovedClocks not in select_fault_kinds(target, None)
     with pytest.raises(
