@@ -18,6 +18,7 @@ from kvstore.local.plan import HOST, free_ports
 from kvstore.node.settings.container_number import PLACEHOLDER
 from kvstore.node.settings.settings_fields import parse_nodes
 from kvstore.proof.chaos.commands import in_thread, routes, run_command, why_missing
+from kvstore.proof.chaos.compose.user_data import existing_data
 from kvstore.proof.chaos.hosts.names import free_subnet
 from kvstore.proof.chaos.leftovers import LOGS_FOLDER, Leftovers
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
@@ -35,10 +36,6 @@ _PORT_VARIABLES: Final = (
 )
 _NODE_ID: Final = re.compile(r"^ +KVSTORE_NODE_ID: (.+)", re.MULTILINE)
 """Matches a node's name in the output of `docker compose config`."""
-_VOLUMES: Final = re.compile(r"^volumes:\n(?: .*\n)*", re.MULTILINE)
-_VOLUME_NAME: Final = re.compile(r"^    name: (.+)", re.MULTILINE)
-_DATA_FOLDER: Final = re.compile(r"(?:source: |- )(/.*)(?:\n +target: |:)/var/lib/kvstore")
-"""Matches a folder of this machine with a node's data, as Compose 2 or Compose 1 prints it."""
 
 
 @dataclass(slots=True)
@@ -80,9 +77,10 @@ class ComposeTarget(ChaosTarget):
         self._stopped: set[str] = set()
         self._logs_folder = Path(LOGS_FOLDER)
         config = self._run_compose("config")
-        if existing := _existing_data(config):
+        volumes = _run(["docker", "volume", "ls", "--quiet"]).split()
+        if existing := next(existing_data(config, volumes), None):
             raise ConfigurationError(
-                f"{file} mounts your {existing[0]}, which the run would change or delete: use a"
+                f"{file} mounts your {existing}, which the run would change or delete: use a"
                 " copy of the file whose volumes have no `name`, `external` or path"
             )
         count = sum(PLACEHOLDER not in name for name in _NODE_ID.findall(config))
@@ -203,26 +201,6 @@ class ComposeTarget(ChaosTarget):
             display_name=f"docker compose {words[0]}",
             environment=os.environ | self._environment,
         )
-
-
-def _existing_data(config: str) -> list[str]:
-    """Describes the volumes and data folders in `config` that the run would not get for itself.
-
-    Compose separates projects only by putting a project's name before those of its volumes.
-    """
-    volumes = _run(["docker", "volume", "ls", "--quiet"]).split()
-    names = _VOLUME_NAME.findall("".join(_VOLUMES.findall(config)))
-    return [
-        *(f"volume {name}" for name in names if name in volumes),
-        *(f"folder {path}" for path in _DATA_FOLDER.findall(config) if _may_have_files(path)),
-    ]
-
-
-def _may_have_files(folder: str) -> bool:
-    try:
-        return any(Path(folder).iterdir())
-    except OSError as problem:  # the folder may belong to the containers' user
-        return not isinstance(problem, FileNotFoundError)
 
 
 def _free_subnet_and_ports() -> dict[str, str]:

@@ -226,15 +226,34 @@ def test_only_the_number_of_nodes_in_the_compose_file_is_accepted(docker_calls):
         target("--nodes=3")
 
 
+def mounting(mount, volume="{}", settings=""):
+    """Returns what `docker compose config` prints for a service with one mount."""
+    return f"services:\n  n1:\n{settings}    volumes:\n    - {mount}\nvolumes:\n  v: {volume}\n"
+
+
+DATA = "/var/lib/kvstore/data"
+EXTERNAL = "\n    external: true\n    name: mine"
+LONG_SYNTAX = f"type: bind\n      source: HERE/used\n      target: {DATA}"
+OTHER_DATA_DIR = "    environment:\n      KVSTORE_DATA_DIR: /data/n1\n"
+
+
 @pytest.mark.parametrize(
     ("config", "refused"),
     [
-        ("volumes:\n  n1:\n    name: mine\n", "volume mine"),
-        ("volumes:\n  n1: {}\n  n2:\n    external: true\n    name: mine\n", "volume mine"),
-        ("    - HERE/used:/var/lib/kvstore/data:rw\n", "folder .*used"),
-        ("        source: HERE/used\n        target: /var/lib/kvstore/data\n", "folder .*used"),
+        (mounting(f"v:{DATA}:rw", "\n    name: mine"), "volume mine"),
+        (mounting("v:/etc/kvstore:ro", "\n    name: 'mine'"), "volume mine"),
+        (mounting(f"v:{DATA}:rw", EXTERNAL), "volume mine"),
+        (mounting(f"HERE/used:{DATA}:rw"), "folder .*used"),
+        (mounting(LONG_SYNTAX), "folder .*used"),
+        (mounting(f"v:{DATA}:rw", "\n    driver_opts:\n      device: HERE/used"), "folder .*used"),
+        (mounting("HERE/used:/data:rw", settings=OTHER_DATA_DIR), "folder .*used"),
         ("networks:\n  cluster:\n    name: mine\nvolumes:\n  n1:\n    name: new\n", None),
-        ("    - HERE/new:/var/lib/kvstore/data:rw\n    - HERE/used:/etc/kvstore:ro\n", None),
+        (mounting(f"HERE/new:{DATA}:rw"), None),
+        (mounting("HERE/used:/etc/kvstore:rw"), None),
+        (mounting("HERE/used:/var/lib/kvstore/certs:ro"), None),
+        (mounting(f"{LONG_SYNTAX}\n      read_only: true"), None),
+        (mounting("v:/etc/kvstore:ro", EXTERNAL), None),
+        (mounting(f"HERE/used:{DATA}:rw", settings="    profiles:\n    - backup\n"), None),
     ],
 )
 def test_a_compose_run_leaves_the_users_data_alone(monkeypatch, tmp_path, config, refused):

@@ -1,0 +1,1 @@
+"""What a chaos run reads from a compose file."""
