@@ -151,6 +151,8 @@ def describe_omissions(
             for name in ("tls-ca", "tls-cert", "tls-key", "token-file")
             if _typed(args, name)
         ]
+    if args.faults not in (None, "none") and not kinds:
+        sentences.append("injecting no faults: --faults is empty")
     if _typed(args, "timeout"):
         sentences.append("ignoring --timeout: the workloads have their own timeouts")
     if isinstance(target, LocalTarget) and args.zones > args.nodes:

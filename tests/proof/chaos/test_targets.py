@@ -305,7 +305,6 @@ def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:
     ("words", "sentence"),
     [
         (("--faults", "flood"), "faults names 'flood'"),
-        (("--faults", ""), "faults is empty"),
         (("--workload", "sorting"), "workload names 'sorting'; it must be one of append, "),
         (("--workload", ","), "workload names none"),
         (("--duration", "0"), "duration"),
@@ -331,6 +330,7 @@ def test_an_invalid_command_line_fails_in_one_sentence_before_anything_is_create
 @pytest.mark.parametrize(
     ("words", "start"),
     [
+        (("--faults", ","), "injecting no faults: "),
         (("--timeout", "9"), "ignoring --timeout: "),
         (("--tls-ca", "ca.pem"), "ignoring --tls-ca: "),
         (("--token-file=token",), "ignoring --token-file: "),

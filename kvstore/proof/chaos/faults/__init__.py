@@ -23,7 +23,7 @@ from kvstore.proof.chaos.target import ChaosTarget
 def parse_fault_kinds(text: str) -> tuple[type[Fault], ...]:
     """Returns the fault classes named in a list such as "kill,pause", or () for "none".
 
-    Raises ConfigurationError for an unknown name or an empty list.
+    Raises ConfigurationError for an unknown name.
     """
     if text == "none":
         return ()
@@ -32,8 +32,6 @@ def parse_fault_kinds(text: str) -> tuple[type[Fault], ...]:
         if name not in FAULTS:
             known = ", ".join(FAULTS)
             raise ConfigurationError(f"faults names {name!r}; it must be one of {known}, or none")
-    if not names:
-        raise ConfigurationError("faults is empty; give at least one fault, or none")
     return tuple([FAULTS[name] for name in names])
 
 
