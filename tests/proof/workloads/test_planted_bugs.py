@@ -76,6 +76,7 @@ CASES = [
     Case("watch", "event-repeated", "stream: .* already"),
     Case("watch", "events-reversed", "stream: .* already"),
     Case("watch", "event-of-another-key", "stream: .* no unmatched write explains it"),
+    Case("watch", "initial-scan-skips-a-key", "stream: ", duration_s=10),
     Case("near", "near-session-goes-back", OLD_READ),
     Case("near", "near-keeps-changed", "receipt: "),
     # Each phase of `mixed` uses only some features, so a short run may never reach the bug.
