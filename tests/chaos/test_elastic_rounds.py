@@ -142,6 +142,7 @@ async def test_scaling_from_three_nodes_to_six_and_back_fails_no_operation(
             load.raise_if_failed()
             await load.stop()
             assert await load.read_back(OPERATION_S_MAX)
+            assert load.failure is None
             found = {key: value async for key, value in client.scan(prefix="record/")}
             assert found == stored
             assert len(nodes.node_ids) == 3

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -78,6 +79,8 @@ class ChaosLoad:
         self._token_of = token_of
         self.unused_workloads: Final = {each.name for each in workloads}
         """The names of the workloads that no client has drawn yet."""
+        self.failure: str | None = None
+        """Describes the first unexpected exception in a workload, if there was one."""
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -141,16 +144,29 @@ class ChaosLoad:
 
     async def _read_all(self, workload: Workload, session: WorkloadSession) -> None:
         for key in workload.all_objects():
-            with self._recording_violation():
+            with self._recording_problems(workload):
                 await workload.read_back(session, key)
 
     @contextmanager
-    def _recording_violation(self) -> Iterator[None]:
-        """Records a Violation that the block raises as an event of the run, which goes on."""
+    def _recording_problems(self, workload: Workload) -> Iterator[None]:
+        """Records a Violation as an event, and an unexpected exception as `failure`.
+
+        The run goes on, so that its history is checked: a corrupt value from a node can cause any
+        exception in a workload. A KVStoreError passes through.
+        """
         try:
             yield
         except Violation as found:
             self._recorder.event("violation", promise=found.invariant, detail=found.detail)
+        except KVStoreError:
+            raise
+        except Exception as error:
+            place = traceback.extract_tb(error.__traceback__)[-1]
+            self.failure = self.failure or (
+                f"the workload {workload.name} raised {error!r:.200} at"
+                f" {Path(place.filename).name}:{place.lineno}: a node returned a malformed result,"
+                " or kvstore has a bug in the client or the workload"
+            )
 
     async def delete(self, prefix: bytes) -> None:
         """Deletes this run's keys, which have `prefix`. Raises KVStoreError."""
@@ -182,7 +198,7 @@ class ChaosLoad:
             workload = random.choice(workloads)
             self.unused_workloads.discard(workload.name)
             # An error is already recorded in the history.
-            with self._recording_violation(), suppress(KVStoreError):
+            with suppress(KVStoreError), self._recording_problems(workload):
                 await workload.step(session, random)
             if pause_s:
                 await self._pause(random.expovariate(1 / pause_s))

@@ -197,6 +197,7 @@ class ChaosRun:
                 self.phase = "reading everything back"
                 limit_s = _READ_BACK_INTERRUPTED_S if self.is_stopping else _READ_BACK_S
                 self.outcome.read_back = await load.read_back(limit_s)
+                self.outcome.trouble = self.outcome.trouble or load.failure
                 await self._catch_and_report(rounds.raise_if_node_crashed())
                 if target.is_shared:
                     self.phase = "deleting its keys"

@@ -46,6 +46,7 @@ async def test_blocking_clients_are_recorded_and_cut_off(
         cleanup.push_async_callback(load.stop)
         await until(lambda: calls["send_section"] > 20 and calls["__exit__"] > 5, every_s=0.05)
         await load.stop()
+        assert load.failure is None
         await target.cut_off("n1")
         with load._blocking_client(2) as client, pytest.raises(KVStoreError):
             await asyncio.to_thread(client.get, "key", timeout_s=0.5)

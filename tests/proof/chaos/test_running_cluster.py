@@ -65,6 +65,21 @@ def test_a_violation_in_the_final_reads_is_reported(chaos, monkeypatch):
     assert (code, verdict["findings"][0]["detail"]) == (1, "the final read is wrong")
 
 
+@pytest.mark.parametrize("method", ["step", "read_back"])
+def test_an_exception_in_a_workload_is_reported(chaos, monkeypatch, tmp_path, method):
+    original = getattr(CounterWorkload, method)
+
+    async def parse_garbage(*arguments):
+        await original(*arguments)
+        int(b"garbage")
+
+    monkeypatch.setattr(CounterWorkload, method, parse_garbage)
+    code, verdict = chaos("--workload", "counter")
+    assert code == 3
+    assert verdict["run"]["trouble"].startswith("the workload counter raised ValueError(")
+    assert (tmp_path / "run/report.html").is_file()
+
+
 def test_keys_that_expire_early_are_a_violation(chaos, monkeypatch):
     put = AsyncClient.put
 
