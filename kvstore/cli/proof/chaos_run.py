@@ -26,7 +26,7 @@ from kvstore.console.printing import print_message, write_json, write_line
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.watchdog import Watchdog
 from kvstore.proof.chaos import NetworkKind
-from kvstore.proof.chaos.compose_target import IMAGE_VARIABLE, ComposeTarget
+from kvstore.proof.chaos.compose.compose_target import IMAGE_VARIABLE, ComposeTarget
 from kvstore.proof.chaos.faults import describe_skipped_kinds, parse_fault_kinds, select_fault_kinds
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.leftovers import removed_on_failure

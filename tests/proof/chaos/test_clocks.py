@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.chaos import compose_target
-from kvstore.proof.chaos.compose_target import ComposeTarget
+from kvstore.proof.chaos.compose import compose_target
+from kvstore.proof.chaos.compose.compose_target import ComposeTarget
 from kvstore.proof.chaos.faults import parse_fault_kinds, select_fault_kinds
 from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosRound
 from kvstore.proof.chaos.faults.machines import MovedClocks, draw_clock_move

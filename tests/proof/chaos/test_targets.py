@@ -18,8 +18,8 @@ from kvstore.cli.commands import parser_of
 from kvstore.cli.options import Options
 from kvstore.cli.proof.chaos_run import choose_target, describe_omissions
 from kvstore.errors import ConfigurationError, Unavailable
-from kvstore.proof.chaos import compose_target
-from kvstore.proof.chaos.compose_target import ComposeTarget
+from kvstore.proof.chaos.compose import compose_target
+from kvstore.proof.chaos.compose.compose_target import ComposeTarget
 from kvstore.proof.chaos.faults import select_fault_kinds
 from kvstore.proof.chaos.faults.fault import FAULTS, Fault
 from kvstore.proof.chaos.faults.machines import DiskFull

@@ -1,1 +1,1 @@
-"""What a chaos run reads from a compose file."""
+"""Chaos runs on containers, which Docker Compose starts."""
