@@ -99,6 +99,7 @@ class WatchRun:
         """Stops the watch. Idempotent."""
         self.inbox.end()
         self._task.cancel()
+        self._mark_started()  # a task that is cancelled before its first step runs no `finally`
         if self._subscription is not None:
             self._subscription.close()
 

@@ -169,6 +169,17 @@ async def test_a_watch_that_has_not_started_has_no_cursor(kv: AsyncClient) -> No
         _ = kv.watch("k").cursor
 
 
+async def test_closing_a_watch_before_its_task_has_run_ends_the_wait_for_its_start(
+    kv: AsyncClient,
+) -> None:
+    watch = kv.watch(prefix="a")
+    entering = asyncio.create_task(watch.__aenter__())
+    closing = asyncio.create_task(watch.aclose())
+    async with asyncio.timeout(5):
+        await asyncio.gather(entering, closing)
+    assert [change async for change in watch] == []
+
+
 async def test_a_closed_client_ends_its_watches(cluster: FakeCluster) -> None:
     async with AsyncClient(cluster.endpoints) as kv:
         changes = kv.watch("k")
