@@ -23,6 +23,12 @@ def missing_packages() -> list[str]:
     return [package for package, is_there in needs.items() if not is_there]
 
 
+def require_packages() -> None:
+    """Raises SystemExit, with the command that installs them, if Debian packages are missing."""
+    if missing := " ".join(missing_packages()):
+        raise SystemExit(f"missing Debian packages: {missing} (apt-get install {missing})")
+
+
 def build(folder: Path = Path(__file__).parent) -> Path:
     """Returns the program in `folder`, rebuilt if it has changed. Raises CalledProcessError."""
     sources = tuple(folder.glob("*.go"))

@@ -18,7 +18,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks.etcd.build import etcd_version, missing_packages
+from benchmarks.etcd.build import etcd_version, require_packages
 from benchmarks.faults.load import Load, Request
 from benchmarks.faults.stores import Store, etcd_store, kvstore_store
 from benchmarks.support.clients import ClientProcess
@@ -109,8 +109,8 @@ def main(arguments: Sequence[str]) -> None:
         parser.error("--settle and --seconds must each leave time for a request at this --rate")
     if reason := why_namespaces_unavailable() or why_missing("tc") or why_delays_unavailable():
         raise SystemExit(f"this benchmark needs network namespaces, and {reason}")
-    if not args.no_etcd and (missing := " ".join(missing_packages())):
-        raise SystemExit(f"missing Debian packages: {missing} (apt-get install {missing})")
+    if not args.no_etcd:
+        require_packages()
     # etcd and urllib would send requests for the hosts to an HTTP proxy, if one is set.
     os.environ["NO_PROXY"] = os.environ["no_proxy"] = "*"
     about = machine_info() | ({} if args.no_etcd else {"etcd": etcd_version()})

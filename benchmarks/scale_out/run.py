@@ -24,7 +24,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from typing import Final
 
-from benchmarks.etcd.build import missing_packages, require_recent_etcd
+from benchmarks.etcd.build import require_packages, require_recent_etcd
 from benchmarks.etcd.run import shuffled_rounds
 from benchmarks.scale_out.callers import KEYS, VALUE_BYTES, Run
 from benchmarks.scale_out.cases import LAYOUTS, THROTTLE_FACTOR, Layout, Setting
@@ -60,8 +60,7 @@ def main(arguments: Sequence[str]) -> int:
     about |= {name: value for name, value in vars(args).items() if name not in ("name", "only")}
     if any(each.store == "etcd" for each in layouts.values()):
         about["etcd"] = require_recent_etcd()
-        if missing := " ".join(missing_packages()):
-            raise SystemExit(f"missing Debian packages: {missing} (apt-get install {missing})")
+        require_packages()
     runner = Runner(args)
     for number, order in enumerate(shuffled_rounds(list(layouts), args.rounds, "scale-out")):
         for name in order:

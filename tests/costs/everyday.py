@@ -12,7 +12,7 @@ import argparse
 import asyncio
 import json
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -82,6 +82,29 @@ def product_file(path):
     return "" if name == path or name.startswith("proof/") else name
 
 
+@contextmanager
+def lines_by_loop():
+    """Counts the lines of nodes and clients by file, for each event loop."""
+    lines = defaultdict(Counter)
+
+    def trace(frame, _event, _argument):
+        if not (name := product_file(frame.f_code.co_filename)):
+            return None
+        files = lines[asyncio._get_running_loop()]
+
+        def on_event(_frame, event, _argument):
+            files[name] += event == "line"
+
+        return on_event
+
+    outer = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        yield lines
+    finally:
+        sys.settrace(outer)
+
+
 class Meter:
     """Counts what the calls of one client add to the work of a cluster."""
 
@@ -105,23 +128,13 @@ class Meter:
         ]
 
     def _count(self, job):
-        lines = Counter()
-
-        def trace(frame, _event, _argument):
-            side = "client" if asyncio._get_running_loop() is self._program.loop else "node"
-            key = side, product_file(frame.f_code.co_filename)
-
-            def on_event(_frame, event, _argument):
-                lines[key] += event == "line"
-
-            return on_event if key[1] else None
-
-        before, task, outer = self._totals(), self._program.start(job), sys.gettrace()
-        sys.settrace(trace)
-        try:
+        before, task = self._totals(), self._program.start(job)
+        with lines_by_loop() as by_loop:
             self._stage.wait(WINDOW_S)
-        finally:
-            sys.settrace(outer)
+        lines = Counter()
+        for loop, files in by_loop.items():
+            side = "client" if loop is self._program.loop else "node"
+            lines.update({(side, name): count for name, count in files.items()})
         task.result()
         totals = self._totals()
         totals.subtract(before)

@@ -14,7 +14,6 @@ The counts repeat exactly. They leave out HTTP/2, RocksDB, asyncio and the kerne
 
 import argparse
 import asyncio
-import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import contextmanager
@@ -24,7 +23,7 @@ from typing import NamedTuple
 
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
-from tests.costs.everyday import VALUE, product_file
+from tests.costs.everyday import VALUE, lines_by_loop
 from tests.simulation.idle_cluster import idle_cluster
 from tests.simulation.stage import Stage
 
@@ -87,7 +86,7 @@ LOADS = {
     "get": Load(get, 500, HEARTBEAT_S),
     "transfer": Load(transfer, 100, 2 * HEARTBEAT_S),
 }
-"""At the rate of put-batched, a client of three nodes sends two puts in most calls."""
+"""At the rate of put-batched, several puts can share a message or a log write."""
 SINGLE_CALLS = {"new-client": new_client, "list": listing, "snapshot": snapshot, "watch": watch}
 
 
@@ -161,29 +160,6 @@ class Meter:
             Counter({name: scale * each for name, each in node.items()}),
             Counter({name: scale * each / len(programs) for name, each in clients.items()}),
         )
-
-
-@contextmanager
-def lines_by_loop():
-    """Counts the lines of nodes and clients by file, for each event loop."""
-    lines = defaultdict(Counter)
-
-    def trace(frame, _event, _argument):
-        if not (name := product_file(frame.f_code.co_filename)):
-            return None
-        files = lines[asyncio._get_running_loop()]
-
-        def on_event(_frame, event, _argument):
-            files[name] += event == "line"
-
-        return on_event
-
-    outer = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        yield lines
-    finally:
-        sys.settrace(outer)
 
 
 @contextmanager
