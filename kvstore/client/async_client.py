@@ -578,6 +578,8 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         have seen inconsistent reads. If `function` raises an error, nothing is written. The call
         raises TransactionConflict if conflicts persist for `timeout_s`. `fence` applies to every
         write.
+
+        To only read many keys, use `snapshot`: here, any write to one of them is a conflict.
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be an async function")

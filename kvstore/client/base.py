@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from typing import Any, Generic, Self, cast
+from typing import TYPE_CHECKING, Any, Generic, Self, cast
 
 from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.key_calls import KeyCallStarter
-from kvstore.client.usage import UsageChecks
+from kvstore.client.usage import UsageChecks, missing_client_call
 from kvstore.client.values import Codec, V, value_of
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import UNSET, Unset, as_bytes
@@ -34,6 +34,11 @@ class ClientBase(Generic[V]):
         # Without a codec, V is bytes.
         self._value_of: Callable[[bytes | str, bytes], V] = value_of  # type: ignore[assignment]
         self._usage = UsageChecks(core.keys_in_use, b"", is_on=True)
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            raise missing_client_call(self, name)
 
     def _prefixed(self, prefix: bytes | str) -> Self:
         """Returns a view of this client with a longer prefix."""

@@ -196,17 +196,51 @@ def _listed(items: object) -> Iterable[object]:
     return next((kind.__iter__(items) for kind in _CONTAINERS if isinstance(items, kind)), ())
 
 
-_IN_TRANSACTIONS: Final = {
+_RANGE_READS: Final = {
+    "get_all": "use `scan`",
+    "get_prefix": "use `scan(prefix=…)`",
+    "get_range": "use `scan(start=…, end=…)`",
+    "get_range_startswith": "use `scan(prefix=…)`",
+}
+"""Like most names in the following tables, these are habits from etcd and FoundationDB."""
+_IN_CLIENTS: Final = _RANGE_READS | {
+    "add_watch_callback": "loop over `watch`",
+    "add_watch_prefix_callback": "loop over `watch(prefix=…)`",
+    "clear": "use `delete`",
+    "clear_range": "use `delete_range`",
+    "clear_range_startswith": "use `delete_range(prefix=…)`",
+    "create_transaction": "use `run`, or `begin` for a single attempt",
+    "delete_prefix": "use `delete_range(prefix=…)`",
+    "election": "use `campaign`",
+    "lease": "use `put(…, ttl=…)`, or `register` for a key that the client keeps renewing",
+    "put_if_not_exists": "use `put(…, if_absent=True)`",
+    "refresh_lease": "use `touch`, or `register` for a key that the client keeps renewing",
+    "replace": "use `put(…, if_value=…)`",
+    "set": "use `put`",
+    "transactions": "pass `Compare`, `Put` and `Get` of the package kvstore to `transaction`",
+    "txn": "use `transaction`, or `run`",
+    "watch_once": "use `wait_for`",
+    "watch_prefix": "use `watch(prefix=…)`",
+}
+_IN_TRANSACTIONS: Final = _RANGE_READS | {
+    "add": "use `increment`",
     "apply": "use `do`",
+    "clear": "use `delete`",
+    "clear_range": "use `delete_range`",
+    "clear_range_startswith": "use `delete_range(prefix=…)`",
+    "commit": "return from the function, or leave the `with` block, to commit",
     "decode": "use `get`, or `decode` of the client",
     "delete_many": "call `delete` for each key",
     "get_record": "use `get_many_records`",
     "put_many": "call `put` for each key",
+    "rollback": "raise an exception, after which nothing is written",
     "scan_keys": "use `scan`",
     "scan_records": "use `scan` and `get_many_records`",
+    "set": "use `put`",
+    "snapshot": "read from `snapshot` of the client, which causes no conflicts",
     "update": "use `get` and `put`",
 }
-_IN_SNAPSHOTS: Final = {"get_many_records": "use `get_record` or `scan_records`"}
+_IN_SNAPSHOTS: Final = _RANGE_READS | {"get_many_records": "use `get_record` or `scan_records`"}
 
 
 def missing_call(view: object, name: str) -> AttributeError:
@@ -215,3 +249,10 @@ def missing_call(view: object, name: str) -> AttributeError:
     advice = (_IN_SNAPSHOTS if kind.endswith("Snapshot") else _IN_TRANSACTIONS).get(name)
     advice = advice or "if the client has such a call, use the client, which acts on current data"
     return AttributeError(f"{kind} has no attribute {name!r}; {advice}", name=name, obj=view)
+
+
+def missing_client_call(client: object, name: str) -> AttributeError:
+    """Returns the error for an attribute that a client lacks, with advice for a known habit."""
+    advice = f"; {_IN_CLIENTS[name]}" if name in _IN_CLIENTS else ""
+    message = f"{type(client).__name__!r} object has no attribute {name!r}{advice}"
+    return AttributeError(message, name=name, obj=client)

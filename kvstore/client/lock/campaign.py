@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
 from typing import Any, Final, Self
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.lock.lock import Lock
 from kvstore.client.lock.renewals import Renewals, log
 from kvstore.client.outcomes import FINAL_ERRORS
+from kvstore.client.waits import WaitEnded, Waits
 from kvstore.codec.change import Fence
 from kvstore.errors import ClientClosed, KVStoreError, LockTimeout
 from kvstore.operations.warning import warn
@@ -86,6 +88,7 @@ class Candidate:
         """Whether the campaign is closed, so that its loops yield no further term."""
         self._name = self._new_lock().name  # also rejects invalid arguments now
         self._has_asked_for_term = False
+        self._waits = Waits()
 
     def check_entry(self) -> None:
         """Warns before a block that can get no term. Call this in the thread of the block."""
@@ -99,22 +102,33 @@ class Candidate:
         if not (has_failed or self._has_asked_for_term or self.has_withdrawn):
             warn("campaign", self._name, _NOT_ELECTED)
 
-    def withdraw(self) -> None:
-        """Closes the campaign, so that its loops yield no further term."""
+    async def withdraw(self) -> None:
+        """Closes the campaign: leaves the queue, and ends the current term and all loops."""
         self.has_withdrawn = True
+        try:
+            await self._waits.close()
+        finally:
+            await self.resign()
 
     async def terms(self) -> AsyncGenerator[Term, None]:
         """Yields each term, and ends it when the caller asks for the next one or stops."""
         try:
-            while not self.has_withdrawn:
-                term = await self.next_term()
-                if not self.has_withdrawn:
-                    yield term
+            with suppress(WaitEnded):
+                while not self.has_withdrawn:
+                    term = await self.next_term()
+                    if not self.has_withdrawn:
+                        yield term
         finally:
             await self.resign()
 
     async def next_term(self) -> Term:
-        """Ends the current term, if any, and waits until this candidate is elected."""
+        """Ends the current term, if any, and waits until this candidate is elected.
+
+        Raises WaitEnded if the candidate withdraws.
+        """
+        return await self._waits.run(self._stand_for_election)
+
+    async def _stand_for_election(self) -> Term:
         self._has_asked_for_term = True
         await self.resign()
         renewals = self._core.shared(Renewals)
@@ -179,7 +193,7 @@ class Campaign(AsyncGenerator[Term, None]):
         return await self._terms.athrow(*error)
 
     async def aclose(self) -> None:
-        """Ends the current term and the campaign."""
-        self._candidate.withdraw()
-        await self._candidate.resign()
-        await self._terms.aclose()
+        """Ends the current term, the campaign, and any loop over it, also in another task."""
+        await self._candidate.withdraw()
+        with suppress(RuntimeError):  # the generator runs in another task, and is about to end
+            await self._terms.aclose()

@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import sys
 from asyncio import AbstractEventLoop, Task
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final, Self
@@ -27,6 +27,7 @@ from kvstore.client.lock.lock_wait import ClockPair, LockWaiter
 from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
 from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
 from kvstore.client.usage import HeldKey, current_caller
+from kvstore.client.waits import ClosableGenerator
 from kvstore.client.watch.follow import follow
 from kvstore.client.watch.watch import parse_watch_arguments
 from kvstore.codec.change import Fence
@@ -125,12 +126,14 @@ class Lock:
         self._held = HeldKey(is_lock=True)
         self._acquirer: object = None
         """The task or thread whose call of `acquire` was accepted last."""
+        self._end_wait: Callable[[KVStoreError], Awaitable[None]] | None = None
+        """Makes the waiting `acquire`, if any, leave the queue and raise the given error."""
         register_fork_handler(self, Lock._on_fork)
 
     def _on_fork(self) -> None:
         self._is_inherited |= self._token is not None
         self._random = SystemRandom()
-        self._owner, self._token, self._renewer = b"", None, None
+        self._owner, self._token, self._renewer, self._end_wait = b"", None, None, None
 
     def __repr__(self) -> str:
         state = "not held" if self._token is None else f"held with token {self._token}"
@@ -235,19 +238,23 @@ class Lock:
             self._next_waiters = self._loop.create_task(self._prefetch_waiters(waiter.next_waiters))
 
     async def _wait_or_leave(self, waiter: LockWaiter, *, blocking: bool) -> int:
-        """Returns the token. If the wait fails or the client is closed, leaves the queue instead,
+        """Returns the token. If the wait fails or is ended, leaves the queue instead,
         so that the lock is not handed to a waiter that is gone."""
         renewals, has_ended = self._client._core.shared(Renewals), asyncio.Event()
+        reasons: list[KVStoreError] = []
 
-        async def end() -> None:
-            waiter.give_up(ClientClosed(_CLOSED))
+        async def end(reason: KVStoreError | None = None) -> None:
+            reasons.append(reason or ClientClosed(_CLOSED))
+            waiter.give_up(reasons[0])
             await has_ended.wait()
 
-        renewals.endings[end] = None
+        renewals.endings[end], self._end_wait = None, end
         try:
             token = 0 if renewals.is_closed else await waiter.wait(blocking=blocking)
             if renewals.is_closed:
                 raise ClientClosed(_CLOSED)
+            if reasons:
+                raise reasons[0]
         except BaseException:
             self._owner = b""
             if waiter.may_hold:
@@ -255,6 +262,8 @@ class Lock:
             raise
         finally:
             del renewals.endings[end]
+            if self._end_wait is end:
+                self._end_wait = None
             has_ended.set()
         return token
 
@@ -290,9 +299,20 @@ class Lock:
                 pause_s = third_s / 10
 
     async def release(self) -> None:
-        """Releases the lock, or does nothing if it is not held. Never raises a KVStoreError."""
+        """Releases the lock, or does nothing if it is not held. Never raises a KVStoreError.
+
+        An `acquire` of this object that is still waiting leaves the queue, and raises LockTimeout.
+        """
         if not self._has_refused_caller():
+            await self._release_or_end_wait()
+
+    async def _release_or_end_wait(self) -> None:
+        reset_if_forked()
+        if self._end_wait is None:
             await self._release()
+        else:
+            problem = f"`release` has ended the wait for lock {self.name!r}; not acquired"
+            await self._end_wait(LockTimeout(problem))
 
     def _has_refused_caller(self) -> bool:
         """Returns True in the `finally` of a refused `acquire`, which has nothing to release."""
@@ -331,7 +351,7 @@ class Lock:
         Use it to observe an election. Renewals are no changes, and None may come between two
         holders. The loop outlasts outages, but may miss holders that came and went during one.
         """
-        return self._holders()
+        return ClosableGenerator(self._holders())
 
     async def _holders(self) -> AsyncGenerator[bytes | None, None]:
         await self.holder()  # refuses a key that is not a lock

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, Self
 
 from kvstore.client.dispatch.levels import fresh_limits
@@ -12,6 +13,7 @@ from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, r
 from kvstore.client.transport.fork import register_fork_handler
 from kvstore.client.usage import HeldKey
 from kvstore.client.values import V
+from kvstore.client.waits import WaitEnded, Waits
 from kvstore.errors import ClientClosed, ConditionFailed, InvalidArgument, KVStoreError, Outcome
 from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes
 
@@ -56,6 +58,7 @@ class Registration(Generic[V]):
         self._timeout_s = timeout_s
         self._renewer: asyncio.Task[None] | None = None
         self._is_entered = False
+        self._entering = Waits()
         self._held = HeldKey(is_lock=False)
         register_fork_handler(self, Registration._on_fork)
 
@@ -68,15 +71,18 @@ class Registration(Generic[V]):
     async def __aenter__(self) -> Self:
         if self._is_entered:
             raise RuntimeError(f"the registration of {self.key!r} is already active")
-        self._is_entered = True
+        self._is_entered, self._entering = True, Waits()
+        put = partial(self._client.put, ttl=self._ttl_s, timeout_s=self._timeout_s)
         try:
-            put = self._client.put
-            await put(self.key, self._values[-1], ttl=self._ttl_s, timeout_s=self._timeout_s)
+            with suppress(WaitEnded):
+                await self._entering.run(partial(put, self.key, self._values[-1]))
         except BaseException as problem:
             if isinstance(problem, KVStoreError) and problem.outcome is Outcome.DEFINITE:
                 self._is_entered = False
             await self._end()
             raise
+        if not self._is_entered:
+            raise InvalidArgument(f"the registration of {self.key!r} was ended while it began")
         self._renewer = asyncio.create_task(self._keep_renewing())
         self._client._core.shared(Renewals).endings[self._end] = None
         self._client._core.keys_in_use.held[self._client._prefix + self.key] = self._held
@@ -119,6 +125,7 @@ class Registration(Generic[V]):
         await run_shielded(self._delete)
 
     async def _delete(self) -> None:
+        await self._entering.close()
         async with self._updating:
             for value in self._values:
                 with suppress(ConditionFailed):

@@ -24,10 +24,13 @@ from kvstore.client.transport.fork import (
     register_fork_handler,
     reset_if_forked,
 )
+from kvstore.client.waits import WaitEnded, Waits
 from kvstore.errors import ClientClosed, InvariantViolation, KVStoreError, Unavailable
 from kvstore.net.native import NativeThread, new_rlock, release_if_held, thread_id, unpatched
 
 T = TypeVar("T")
+BlockingEntries = tuple[Generator[T, None, None], Callable[[], None]]
+"""The entries of a scan, and a function that ends another thread's wait for them."""
 
 SCAN_STEP: Final = 256
 """How many entries of a scan pass from the event loop's thread to the caller's at a time."""
@@ -127,11 +130,14 @@ class BackgroundLoop:
         if self.handover is not None:
             self.handover.call_soon(function)
 
-    def iterate(self, source: AsyncScan[T]) -> Generator[T, None, None]:
+    def iterate(self, source: AsyncScan[T]) -> BlockingEntries[T]:
         """Turns the async scan `source` into a blocking iterator that closes it at the end."""
-        return self._iterate(source, self.process)
+        waits = Waits()
+        return self._iterate(source, self.process, waits), lambda: self.clean_up(waits.close())
 
-    def _iterate(self, source: AsyncScan[T], process: object) -> Generator[T, None, None]:
+    def _iterate(
+        self, source: AsyncScan[T], process: object, waits: Waits
+    ) -> Generator[T, None, None]:
         """Implements `iterate`. `process` is the process that created `source`."""
         more = True
         try:
@@ -141,9 +147,11 @@ class BackgroundLoop:
                         "this scan belongs to the parent of this forked process; start a new scan"
                         " here, which can resume from its cursor"
                     )
-                step = self.run(next_entries(source, SCAN_STEP))
+                step = self.run(waits.run(partial(next_entries, source, SCAN_STEP)))
                 more = len(step) == SCAN_STEP
                 yield from step
+        except WaitEnded:
+            return
         finally:
             if more and self.process is process and not self._closed:
                 # Do not wait for the scan to close: a generator may be collected on any thread.

@@ -12,6 +12,7 @@ from kvstore.client.lock.campaign import Candidate, Term
 from kvstore.client.lock.registration import Registration
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.client.values import V
+from kvstore.client.waits import WaitEnded
 from kvstore.codec.change import Fence
 from kvstore.errors import ClientClosed
 from kvstore.operations.arguments import TIMEOUT_S_MAX
@@ -130,10 +131,11 @@ class SyncCampaign(Generator[SyncTerm, None, None]):
         return self._terms.throw(*error)
 
     def close(self) -> None:
-        """Ends the current term and the campaign."""
-        self._source.withdraw()
-        self._background.clean_up(self._source.resign())
-        self._terms.close()
+        """Ends the current term, the campaign, and any loop over it, also in another thread."""
+        self._source.has_withdrawn = True  # even if the client is closed
+        self._background.clean_up(self._source.withdraw())
+        with suppress(ValueError):  # the generator runs in another thread, and is about to end
+            self._terms.close()
 
 
 def _terms_of(
@@ -141,9 +143,10 @@ def _terms_of(
 ) -> Generator[SyncTerm, None, None]:
     """Yields the terms of `candidate`. Keeps `_owner`, the Client, from garbage collection."""
     try:
-        while not candidate.has_withdrawn:
-            term = background.run(candidate.next_term(), TIMEOUT_S_MAX)
-            if not candidate.has_withdrawn:
-                yield SyncTerm(term, background)
+        with suppress(WaitEnded):
+            while not candidate.has_withdrawn:
+                term = background.run(candidate.next_term(), TIMEOUT_S_MAX)
+                if not candidate.has_withdrawn:
+                    yield SyncTerm(term, background)
     finally:
         background.clean_up(candidate.resign())

@@ -55,31 +55,16 @@ class ThreadedLock:
         return self._release_if_interrupted(job)
 
     def release(self) -> None:
-        """Releases the lock. Does nothing if the lock is not held."""
+        """Releases the lock. Does nothing if the lock is not held.
+
+        An `acquire` of this object that is still waiting leaves the queue, and raises LockTimeout.
+        """
         if not self._lock._has_refused_caller():
-            self._release_if_interrupted(self._lock._release())
+            self._release_if_interrupted(self._lock._release_or_end_wait())
 
     def watch_holder(self) -> Generator[bytes | None, None, None]:
         """Yields who holds the lock now, as `holder` returns it, and then each change of that."""
-        return self._iterate(self._lock.watch_holder())
-
-    def _iterate(self, source: AsyncGenerator[T, None]) -> Generator[T, None, None]:
-        async def step() -> T:
-            return await anext(source)
-
-        async def close() -> None:
-            await asyncio.sleep(0)  # an interrupted step is cancelled in this turn
-            with suppress(RuntimeError):  # and closes the generator itself
-                await source.aclose()
-
-        process = self._background.process
-        try:
-            while self._background.process is process:
-                yield self._background.run(step())
-            raise RuntimeError("this loop belongs to the parent of this forked process")
-        finally:
-            if self._background.process is process:
-                self._background.clean_up(close())
+        return _Holders(self._lock.watch_holder(), self._background, self._owner)
 
     def _release_if_interrupted(self, job: Coroutine[Any, Any, T]) -> T:
         """Runs `job`, and releases the lock if Ctrl-C or a time limit interrupts the wait.
@@ -97,3 +82,48 @@ class ThreadedLock:
     async def _release_after_cancel(self) -> None:
         await asyncio.sleep(0)  # the interrupted job is cancelled in this turn of the event loop
         await self._lock._release()
+
+
+class _Holders(Generator[bytes | None, None, None]):
+    """The blocking form of `Lock.watch_holder`. Any thread may close it."""
+
+    def __init__(
+        self, source: AsyncGenerator[bytes | None, None], background: BackgroundLoop, owner: object
+    ) -> None:
+        self._source = source
+        self._background = background
+        self._holders = _holders_of(source, background, background.process, owner)
+        self._process = background.process
+
+    def send(self, value: None) -> bytes | None:
+        return self._holders.send(value)
+
+    def throw(self, *error: Any) -> bytes | None:
+        return self._holders.throw(*error)
+
+    def close(self) -> None:
+        if self._background.process is self._process:
+            self._background.clean_up(self._source.aclose())
+        with suppress(ValueError):  # the generator runs in another thread, and is about to end
+            self._holders.close()
+
+
+def _holders_of(
+    source: AsyncGenerator[T, None], background: BackgroundLoop, process: object, _owner: object
+) -> Generator[T, None, None]:
+    """Yields the items of `source`. Keeps `_owner`, the Client, from garbage collection."""
+
+    async def step() -> list[T]:
+        async for item in source:
+            return [item]
+        return []
+
+    try:
+        while background.process is process:
+            if not (items := background.run(step())):
+                return
+            yield items[0]
+        raise RuntimeError("this loop belongs to the parent of this forked process")
+    finally:
+        if background.process is process:
+            background.clean_up(source.aclose())

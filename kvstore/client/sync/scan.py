@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Generic, Self, TypeVar
 
 from kvstore.client.scan.scan import AsyncScan, interrupted_error
+from kvstore.client.sync.background import BlockingEntries
 from kvstore.client.values import key_bytes
 
 E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
@@ -23,13 +25,13 @@ class SyncScan(Generic[E]):
     def __init__(
         self,
         source: AsyncScan[E],
-        iterate: Callable[[AsyncScan[E]], Generator[E, None, None]],
+        iterate: Callable[[AsyncScan[E]], BlockingEntries[E]],
         owner: object = None,
     ) -> None:
         self._owner = owner
         """Keeps the Client alive, because garbage collection would close it."""
         self._source = source
-        self._entries = iterate(source)
+        self._entries, self._end_wait = iterate(source)
         self._last: bytes | None = None
         self._peeked: list[E] = []
         """The first entry, if `bool` has fetched it and the program has not taken it yet."""
@@ -63,9 +65,14 @@ class SyncScan(Generic[E]):
         return any(entry == item for entry in self)
 
     def close(self) -> None:
-        """Ends the scan. Safe to call twice, and works with `contextlib.closing`."""
+        """Ends the scan. Safe to call twice, from any thread, and by `contextlib.closing`."""
         self._peeked = []
-        self._entries.close()
+        try:
+            self._entries.close()
+        except ValueError:  # another thread waits for entries
+            self._end_wait()
+            with suppress(ValueError):
+                self._entries.close()
 
     @property
     def cursor(self) -> str:

@@ -26,6 +26,7 @@ from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
 from kvstore.client.txn.attempts import TxnAttempts
 from kvstore.client.txn.calling_thread import NO_THREAD, CallingThread
 from kvstore.client.txn.single_key import check_update, store_update
+from kvstore.client.usage import missing_client_call
 from kvstore.client.values import V
 from kvstore.errors import InvalidArgument, InvariantViolation
 from kvstore.operations.arguments import Ttl, checked_fence
@@ -134,6 +135,11 @@ class ThreadedClient(Generic[V]):
     def __repr__(self) -> str:
         return repr(self._client).replace("AsyncClient", "Client", 1)
 
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            raise missing_client_call(self, name)
+
     def __reduce__(self) -> NoReturn:
         raise TypeError("a Client cannot be pickled; create one in each process instead")
 
@@ -178,6 +184,8 @@ class ThreadedClient(Generic[V]):
         reads. If `function` raises an error, nothing is written. The call raises
         TransactionConflict if conflicts persist until `timeout_s` has passed. `fence` applies to
         every write.
+
+        To only read many keys, use `snapshot`: here, any write to one of them is a conflict.
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be a function")

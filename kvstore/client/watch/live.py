@@ -192,10 +192,10 @@ class AsyncLive(LiveReads[V]):
         if self._task is not None:
             raise InvalidArgument("the mapping is in use already; call `live` again for another")
         self._pid, self._has_news = os.getpid(), asyncio.Event()
-        self._task = asyncio.create_task(self._run())
+        task = self._task = asyncio.create_task(self._run())
         try:
             await self._has_news.wait()  # starting the watch has its own timeout
-            while self._copy is None:
+            while self._copy is None and self._task is task:
                 async with asyncio.timeout(self._timeout_s):
                     await self._has_news.wait()
             self._stored()
