@@ -90,9 +90,11 @@ class BackgroundLoop:
         return result
 
     def start_here(self, job: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
-        """Runs `job` in the calling thread until it awaits `sleep(0)`, and the rest as `run` does.
+        """Runs `job` in the calling thread until it awaits `SwitchToEventLoop`, and the rest as
+        `run` does.
 
-        Before that, `job` must not use the event loop.
+        Before that, `job` must not use the event loop. A long loop that yields to other tasks
+        switches too.
         """
         try:
             awaited = job.send(None)

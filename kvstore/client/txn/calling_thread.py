@@ -6,11 +6,19 @@ that needs more calls `leave`, and continues on the event loop.
 
 from __future__ import annotations
 
-from asyncio import sleep
+from collections.abc import Generator
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.net.native import thread_id
+
+
+class SwitchToEventLoop:
+    """Awaiting this suspends a step that `BackgroundLoop.start_here` runs in the calling thread.
+    The step resumes on the thread of the event loop."""
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield
 
 
 class CallingThread:
@@ -33,7 +41,7 @@ class CallingThread:
     async def leave(self) -> None:
         """Continues the current step on the event loop, unless it is already there."""
         if self.is_current:
-            await sleep(0)  # see `BackgroundLoop.start_here`
+            await SwitchToEventLoop()
 
 
 NO_THREAD = CallingThread()
