@@ -11,8 +11,8 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.traced import (
     CallerSpan,
     TracedDispatcher,
-    TracedLane,
     TracedOperations,
+    new_traced_lane,
 )
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import IsSuspected
@@ -86,7 +86,7 @@ class ClientTraces:
         self, endpoints: Sequence[str], suspects: IsSuspected, open_channel: OpenChannel
     ) -> Callable[..., Dispatcher]:
         """Returns a factory of dispatchers that send the trace context to nodes."""
-        make_lane = partial(TracedLane, self._operations)
+        make_lane = partial(new_traced_lane, self._operations)
         return partial(
             TracedDispatcher,
             self._operations,

@@ -31,7 +31,7 @@ from kvstore.client.admin.read_only import (
     read_only_prefixes,
     set_read_only,
 )
-from kvstore.client.dispatch.responses import RetryingLane
+from kvstore.client.dispatch.responses import Responses
 from kvstore.client.transport.channel import BATCH
 from kvstore.cluster.levels import LEVEL
 from kvstore.codec.backup import decode_rows
@@ -363,13 +363,13 @@ def test_without_a_majority_nothing_is_reported_as_done(stage: Stage, program: P
 def test_a_client_that_only_knows_denials_gets_a_final_error(
     program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    handle = RetryingLane._on_response
+    handle = Responses.on_response
 
-    def as_release_0_3_0(lane: RetryingLane, parts: Any, response: Any) -> None:
+    def as_release_0_3_0(responses: Responses, parts: Any, response: Any) -> None:
         response.ClearField("read_only_sections")
-        handle(lane, parts, response)
+        handle(responses, parts, response)
 
-    monkeypatch.setattr(RetryingLane, "_on_response", as_release_0_3_0)
+    monkeypatch.setattr(Responses, "on_response", as_release_0_3_0)
     program.run(freeze(program.kv))
     with pytest.raises(PermissionDenied, match=f"read-only.*{REASON}"):
         program.run(program.kv.put(KEYS[0], "2"))

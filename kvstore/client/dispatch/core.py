@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast, runtime_c
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import Schedule
-from kvstore.client.dispatch.responses import RetryingLane
+from kvstore.client.dispatch.responses import new_lane
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.client.transport.connection import IsSuspected, never_suspected
 from kvstore.client.transport.fork import register_fork_handler
@@ -107,7 +107,7 @@ class ClientCore:
         if metrics is not None:
             open_channel = metrics.measuring(open_channel)
         self.make_dispatcher: Callable[..., Dispatcher] = partial(
-            Dispatcher, self.endpoints, suspects, open_channel, make_lane=RetryingLane
+            Dispatcher, self.endpoints, suspects, open_channel, make_lane=new_lane
         )
         """Creates the dispatcher on the first call, and so decides how the client connects."""
         if traces is not None:

@@ -30,11 +30,11 @@ from kvstore.client.dispatch.lane import (
     CallSections,
     Lane,
     Queue,
+    SlowCallHandler,
 )
 from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
 from kvstore.client.transport.channel import STATUS
 from kvstore.cluster.ids import group_of
-from kvstore.cluster.partition.map import NodeInfo
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
 
@@ -50,36 +50,34 @@ UPLOADS_MAX: Final = 3
 """Further uploads of the same write are no progress."""
 
 
-class HedgingLane(Lane):
-    """A send queue to one node (`Lane`) that tracks the progress of its calls, and hedges them."""
+class Hedging(SlowCallHandler):
+    """Tracks the progress of the calls of one lane, and hedges the slow ones."""
 
-    def __init__(self, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> None:
-        connection = dispatcher.connections.to(node.address)
-        has_idle_timeout = dispatcher.idle_timeout_s > 0
-        super().__init__(
-            dispatcher.routing, connection, kind, node, dispatcher.after_callers, has_idle_timeout
-        )
+    def __init__(self, lane: Lane, dispatcher: Dispatcher) -> None:
+        self._lane = lane
         self._dispatcher = dispatcher
-
-    def _request_map_refresh(self) -> None:
-        self._dispatcher.refresher.request(self.connection.address)
+        self._routing = dispatcher.routing
+        self._loop = dispatcher.loop
+        self._kind = lane.kind
+        self._replica = lane.node.replica
+        self._connection = lane.connection
 
     def _ask_for_leaders(self, queues: list[Queue]) -> None:
         addresses = self._routing.addresses_of([queue.partition for queue in queues])
-        self._dispatcher.refresher.request(self.connection.address, addresses)
+        self._dispatcher.refresher.request(self._connection.address, addresses)
 
-    def _hedge_after_s(self, at_least_s: float = HEDGE_S_MIN) -> float:
-        usual_s = max(self._latency_s, self._fastest_s)
-        return min(HEDGE_S_MAX, max(at_least_s, _HEDGE_LATENCIES * usual_s))
+    def hedge_after_s(self, at_least_s: float = HEDGE_S_MIN) -> float:
+        """Returns how long a call of the lane waits before it is hedged."""
+        return min(HEDGE_S_MAX, max(at_least_s, _HEDGE_LATENCIES * self._lane.usual_s))
 
     def _hedge_delay_s(self, call: BatchRpc) -> float:
         """Returns when to hedge `call`. A read soon leaves a replica that sends nothing at all."""
-        is_silent = self.kind.allows_any_replica and not call.moved_s
-        return self._hedge_after_s(SLOW_S if is_silent else HEDGE_S_MIN)
+        is_silent = self._kind.allows_any_replica and not call.moved_s
+        return self.hedge_after_s(SLOW_S if is_silent else HEDGE_S_MIN)
 
     # --- progress
 
-    def _on_bytes_moved(self, call: BatchRpc) -> None:
+    def on_bytes_moved(self, call: BatchRpc) -> None:
         """Records that a part of a large request has left, or a part of a response has arrived."""
         now_s, writes = self._loop.time(), _writes_in(call)
         if not call.moved_s:
@@ -88,16 +86,16 @@ class HedgingLane(Lane):
                 section.uploads += 1
         call.moved_s, call.is_lost = now_s, False
         if not writes or any(section.uploads <= UPLOADS_MAX for section in writes):
-            self._record_progress(call)
+            self.record_progress(call)
         if now_s - call.moving_since_s >= SLOW_S:
             if not writes:
-                self._routing.mark_slow(self.node.replica)
+                self._routing.mark_slow(self._replica)
             if call.first is not None and now_s - call.first.moved_s < HEDGE_S_MIN:
                 call.cancel_as_loser()  # both are slow, so the client's own link may be full
 
-    def _record_progress(self, call: BatchRpc) -> None:
+    def record_progress(self, call: BatchRpc) -> None:
         """Counts progress for the operations of `call`, and for those that wait for this node."""
-        for queue in [*[queue for queue, _ in call.parts], *self._queues.values()]:
+        for queue in [*[queue for queue, _ in call.parts], *self._lane.queues.values()]:
             queue.progress_s = self._loop.time()
         first = call.first or call
         for attempt in (first, *first.hedges):  # each attempt of a read has its own deadlines
@@ -108,11 +106,11 @@ class HedgingLane(Lane):
         asked_s, pause_s = self._loop.time(), SLOW_S
         try:
             request = admin_pb2.StatusRequest()
-            status = await self.connection.call(STATUS, request, 2 * self._hedge_after_s())
+            status = await self._connection.call(STATUS, request, 2 * self.hedge_after_s())
         except CallFailed:
             pass
         else:
-            for call in self._calls:
+            for call in self._lane.calls:
                 is_asked_about = call.cost_bytes > SMALL_BYTES and call.quiet_s(asked_s) >= SLOW_S
                 if is_asked_about and not self._on_report(call, status):
                     pause_s = _CONFIRM_S
@@ -137,32 +135,34 @@ class HedgingLane(Lane):
         for section in _writes_in(call):
             section.first_report_s = section.first_report_s or now_s
             if now_s - section.first_report_s < LARGE_WRITE_S_MAX:
-                self._record_progress(call)
+                self.record_progress(call)
         return True
 
     # --- asking again
 
-    def _on_slow_connection(self) -> None:
-        queues = list(self._queues.values())
-        self.connection.is_silent = True
+    def on_slow_connection(self) -> None:
+        """Looks for other leaders, and sends the reads that any replica may serve elsewhere."""
+        queues = list(self._lane.queues.values())
+        self._connection.is_silent = True
         self._ask_for_leaders(queues)
-        if self.kind.allows_any_replica:
-            self._routing.mark_unresponsive(self.node.replica)
+        if self._kind.allows_any_replica:
+            self._routing.mark_unresponsive(self._replica)
             for queue in queues:
                 self._dispatcher.resubmit(queue)
 
-    def _on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
+    def on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
+        """Looks for new leaders of the partitions of `call`, and hedges `call` if that is due."""
         if call.first is not None:
             return  # the first attempt decides for its hedges
         now_s = self._loop.time()
         quiet_s = call.quiet_s(now_s)
-        if quiet_s >= SLOW_S or self.kind.is_write or self.connection.is_silent:
+        if quiet_s >= SLOW_S or self._kind.is_write or self._connection.is_silent:
             self._ask_for_leaders([queue for queue, each in call.parts if each not in call.resent])
-            if not self.kind.allows_any_replica:
+            if not self._kind.allows_any_replica:
                 self._follow_new_leaders(call)
-        is_large_write = self.kind.is_write and call.cost_bytes > SMALL_BYTES
-        if is_large_write and quiet_s >= SLOW_S and (self._report is None or self._report.done()):
-            self._report = self._loop.create_task(self._ask_about_writes())
+        is_large_write = self._kind.is_write and call.cost_bytes > SMALL_BYTES
+        if is_large_write and quiet_s >= SLOW_S and (self.report is None or self.report.done()):
+            self.report = self._loop.create_task(self._ask_about_writes())
         if waited_s < max(self._hedge_delay_s(call), 2 * call.hedged_after_s, call.review_after_s):
             return
         call.review_after_s = waited_s + len(call.parts) * _REVIEW_S_PER_PART
@@ -177,7 +177,7 @@ class HedgingLane(Lane):
         for lane, its_parts in self._hedge_targets(call, parts, quiet_s).items():
             # One call for each partition, so that a stuck partition holds up no other.
             count = its_parts[0][0].outbox.hedges.take(len(its_parts), now_s)
-            if lane is not self and not (self.was_slow and lane.was_slow):
+            if lane is not self._lane and not (self._lane.was_slow and lane.was_slow):
                 count = max(count, 1)
             for number in range(count):
                 call.hedged_after_s = waited_s
@@ -187,12 +187,12 @@ class HedgingLane(Lane):
         """Queues the sections of `call` for the nodes that have taken over their partitions."""
         for queue, section in call.parts:
             leader = self._routing.routes[queue.partition].leader
-            has_moved = leader is not None and leader != self.node.replica
+            has_moved = leader is not None and leader != self._replica
             if has_moved and section not in call.resent and not section.is_abandoned:
                 call.resent += (section,)
-                self.connection.is_silent = True
+                self._connection.is_silent = True
                 queue.requeue_in_flight(
-                    section, f"{self.name} had the write and does not lead any more"
+                    section, f"{self._lane.name} had the write and does not lead any more"
                 )
                 self._dispatcher.resubmit(queue)
 
@@ -200,24 +200,24 @@ class HedgingLane(Lane):
         self, call: BatchRpc, parts: CallSections, quiet_s: float
     ) -> dict[Lane, CallSections]:
         """Groups `parts` of `call` by the lane that should hedge them, and omits the others."""
-        routing, replica = self._routing, self.node.replica
+        routing, replica = self._routing, self._replica
         is_silent = quiet_s >= self._hedge_delay_s(call)
         # A response may be queued behind another one that arrives slowly.
-        is_queued = not self.kind.is_write and routing.is_slow(replica, self._hedge_after_s())
+        is_queued = not self._kind.is_write and routing.is_slow(replica, self.hedge_after_s())
         asked = [replica, *[hedge.replica for hedge in call.hedges]]
         targets: dict[Lane, CallSections] = {}
         for queue, section in parts:
             other = None
-            if self.kind.allows_any_replica and (is_silent or is_queued):
+            if self._kind.allows_any_replica and (is_silent or is_queued):
                 routing.mark_unresponsive(replica)
-                if queue.lane is self:
+                if queue.lane is self._lane:
                     self._dispatcher.resubmit(queue)  # later reads must not wait here either
                 other = routing.other_reader(queue.partition, asked, may_be_slow=is_silent)
             if other is not None:
-                lane = self._dispatcher.lane_to(other, self.kind)
+                lane = self._dispatcher.lane_to(other, self._kind)
                 targets.setdefault(lane, []).append((queue, section))
-            elif is_silent and not is_queued and self.connection.is_ready():
-                targets.setdefault(self, []).append((queue, section))
+            elif is_silent and not is_queued and self._connection.is_ready():
+                targets.setdefault(self._lane, []).append((queue, section))
         return targets
 
 

@@ -139,8 +139,49 @@ class BatchRpc:
         self.first, self.hedges = None, ()
 
 
-class Lane(ABC):
-    """A send queue to one node, which batches one kind of operation into RPCs."""
+class ResponseHandler(ABC):
+    """Completes or retries the operations that a lane has sent (module `responses`)."""
+
+    @abstractmethod
+    def on_response(self, call: BatchRpc, response: kv_pb2.BatchResponse) -> None:
+        """Completes or retries the operations of `call`, according to the node's `response`."""
+
+    @abstractmethod
+    def on_call_failed(self, parts: CallSections, error: BaseException) -> None:
+        """Fails or retries the operations in `parts`, whose call raised `error`."""
+
+    @abstractmethod
+    def on_unreachable(self, queues: list[Queue]) -> None:
+        """Reroutes `queues`, which were not sent because the node could not be reached."""
+
+
+class SlowCallHandler(ABC):
+    """Tracks the progress of a lane's slow calls, and hedges them (module `hedging`)."""
+
+    report: asyncio.Task[None] | None = None
+    """The task that asks the node about slow writes. The lane ends it together with its calls."""
+
+    @abstractmethod
+    def on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
+        """Called repeatedly once `call` is in flight for SLOW_S, or sooner at a silent node."""
+
+    @abstractmethod
+    def on_slow_connection(self) -> None:
+        """Called if connecting to the node takes SLOW_S, or at once if the node is silent."""
+
+    @abstractmethod
+    def on_bytes_moved(self, call: BatchRpc) -> None:
+        """Called whenever a part of a large request leaves, or one of a response arrives."""
+
+
+class Lane:
+    """A send queue to one node, which batches one kind of operation into RPCs.
+
+    The lane decides what to send and when. `responses.new_lane` gives it its two handlers.
+    """
+
+    responses: ResponseHandler
+    hedging: SlowCallHandler
 
     def __init__(
         self,
@@ -164,14 +205,14 @@ class Lane(ABC):
         """The name of the node in error messages."""
         self.connection = connection
         self.size = CallSize()
-        self._queues: dict[PartitionId, Queue] = {}
-        self._calls: dict[BatchRpc, None] = {}
+        self.queues: dict[PartitionId, Queue] = {}
+        self.calls: dict[BatchRpc, None] = {}
         self._hedges: dict[BatchRpc, None] = {}
-        """Those of `_calls` that were sent as hedges."""
+        """Those of `calls` that were sent as hedges."""
         self._main: BatchRpc | None = None
         self._suspects: dict[PartitionId, BatchRpc | None] = {}
         """The partitions that may be stuck, each with its separate call in flight, if any."""
-        self._latency_s = 0.0
+        self.latency_s = 0.0
         """A moving average of the duration of calls."""
         self._fastest_s = 0.0
         """The duration of the fastest call that was served, or 0 before the first."""
@@ -182,61 +223,37 @@ class Lane(ABC):
         self._check_s = inf
         """When `_overdue_timer` fires."""
         self._connecting: asyncio.Task[None] | None = None
-        self._report: asyncio.Task[None] | None = None
-        """Asks the node about slow writes."""
+        self.annotate: Callable[[kv_pb2.BatchRequest, CallSections, str], None] | None = None
+        """Adds the trace context to a request, given its sections and the node's address."""
         self._flush_scheduled = False
         self._after_callers = after_callers
 
     @property
     def in_flight(self) -> CallSections:
         """The sections (per-partition batches) in flight, in the order in which they were sent."""
-        return [part for call in self._calls for part in call.parts]
+        return [part for call in self.calls for part in call.parts]
 
     def add_queue(self, queue: Queue) -> None:
         """Adds a partition's `queue`, to be sent at the end of this event loop turn if possible."""
         queue.join(self)
-        self._queues[queue.partition] = queue
+        self.queues[queue.partition] = queue
         self._schedule_flush()
 
     def remove_queue(self, queue: Queue) -> None:
         """Removes a partition's `queue`, so that it is no longer sent to this node."""
-        del self._queues[queue.partition]
+        del self.queues[queue.partition]
         queue.leave()
 
-    @abstractmethod
-    def _on_response(self, call: BatchRpc, response: kv_pb2.BatchResponse) -> None:
-        """Completes or retries the operations of `call`, according to the node's `response`."""
-
-    @abstractmethod
-    def _on_call_failed(self, parts: CallSections, error: BaseException) -> None:
-        """Fails or retries the operations in `parts`, whose call raised `error`."""
-
-    @abstractmethod
-    def _on_unreachable(self, queues: list[Queue]) -> None:
-        """Reroutes `queues`, which were not sent because the node could not be reached."""
-
-    @abstractmethod
-    def _on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
-        """Called repeatedly once `call` is in flight for SLOW_S, or sooner at a silent node."""
-
-    @abstractmethod
-    def _on_slow_connection(self) -> None:
-        """Called if connecting to the node takes SLOW_S, or at once if the node is silent."""
-
-    @abstractmethod
-    def _on_bytes_moved(self, call: BatchRpc) -> None:
-        """Called whenever a part of a large request leaves, or one of a response arrives."""
-
     def _on_bytes_of_oldest(self) -> None:
-        if self._calls:
-            self._on_bytes_moved(next(iter(self._calls)))
+        if self.calls:
+            self.hedging.on_bytes_moved(next(iter(self.calls)))
 
     async def close(self) -> None:
         """Cancels the calls in flight. Their callers must already have been notified."""
         for timer in (self._overdue_timer, self._early_timer):
             if timer is not None:
                 timer.cancel()
-        self._queues.clear()
+        self.queues.clear()
         for task in self._tasks():
             task.cancel()
         await self.drain()
@@ -247,7 +264,7 @@ class Lane(ABC):
             await asyncio.wait(tasks)
 
     def _tasks(self) -> list[asyncio.Future[Any]]:
-        tasks = [self._connecting, self._report, *[call.response for call in self._calls]]
+        tasks = [self._connecting, self.hedging.report, *[call.response for call in self.calls]]
         return [each for each in tasks if each and not each.done()]
 
     # --- sending
@@ -260,30 +277,30 @@ class Lane(ABC):
     def _flush(self) -> None:
         """Sends the queued operations as far as the limits allow, or connects first if needed."""
         self._flush_scheduled = False
-        if not self._queues or self._connecting is not None:
+        if not self.queues or self._connecting is not None:
             return
         if not self.connection.is_ready():
             # A call handed to an unconnected channel may or may not be sent later. Operations that
             # stay queued here are known not to have been sent.
             self._connecting = self._loop.create_task(self._connect())
             return
-        if self._main is None and len(self._calls) < CALLS_MAX + len(self._hedges):
+        if self._main is None and len(self.calls) < CALLS_MAX + len(self._hedges):
             self._main = self._send(self._dequeue_batch())
         elif self._fastest_s > DISTANT_S and self._early_timer is None and not self._suspects:
             self._send_early()
         if self._suspects:
             self._send_probes()
-        if self._calls and (self._queues or self._overdue_timer is None):
+        if self.calls and (self.queues or self._overdue_timer is None):
             self._schedule_check()
 
     def _send_early(self) -> None:
         """Sends the queued operations without waiting for the main call, or sets a timer for it."""
-        in_flight_bytes = sum([call.cost_bytes for call in self._calls])
-        if len(self._calls) > EARLY_CALLS or in_flight_bytes > EARLY_BYTES_MAX:
+        in_flight_bytes = sum([call.cost_bytes for call in self.calls])
+        if len(self.calls) > EARLY_CALLS or in_flight_bytes > EARLY_BYTES_MAX:
             return
-        due_s = max([call.started_s for call in self._calls]) + self._fastest_s / EARLY_CALLS
+        due_s = max([call.started_s for call in self.calls]) + self._fastest_s / EARLY_CALLS
         # The first call follows at once. A timer may fire a little early.
-        if len(self._calls) > 1 and self._loop.time() + 0.001 < due_s:
+        if len(self.calls) > 1 and self._loop.time() + 0.001 < due_s:
             self._early_timer = self._loop.call_at(due_s, self._on_early_timer)
         else:
             self._send(self._dequeue_batch())
@@ -304,7 +321,7 @@ class Lane(ABC):
         if is_single:
             count = min(count, self._pages_max())
         is_full = self._is_full()
-        for queue in list(self._queues.values()):
+        for queue in list(self.queues.values()):
             if queue.partition in self._suspects or (is_full and not queue.is_small()):
                 continue
             while count > 0 and (not parts or queue.min_cost_bytes() < bytes_left):
@@ -320,9 +337,9 @@ class Lane(ABC):
 
     def _is_full(self) -> bool:
         """Returns whether large writes must wait for those in flight."""
-        if len(self._calls) < LARGE_WRITES_MAX or not self.kind.is_write:
+        if len(self.calls) < LARGE_WRITES_MAX or not self.kind.is_write:
             return False
-        return sum([each.cost_bytes > SMALL_BYTES for each in self._calls]) >= LARGE_WRITES_MAX
+        return sum([each.cost_bytes > SMALL_BYTES for each in self.calls]) >= LARGE_WRITES_MAX
 
     def _pages_max(self) -> int:
         """Returns how many scan pages one RPC may request, so that they fit in half a message."""
@@ -346,7 +363,7 @@ class Lane(ABC):
         section: Section | None = queue.dequeue(bytes_left, count)
         if queue.has_pending:
             # Serve the other queues first next time.
-            self._queues[queue.partition] = self._queues.pop(queue.partition)
+            self.queues[queue.partition] = self.queues.pop(queue.partition)
         elif queue.state is QueueState.ON_LANE:
             self.remove_queue(queue)
         return section
@@ -359,10 +376,10 @@ class Lane(ABC):
         call = BatchRpc(parts, self.node.replica, now)
         parts[0][0].outbox.hedges.calls += 1
         method = self._method
-        if self._calls:
-            method = BATCH.reporting(partial(self._on_bytes_moved, call))
+        if self.calls:
+            method = BATCH.reporting(partial(self.hedging.on_bytes_moved, call))
         latest = max([max(section.deadlines) for _, section in parts])
-        self._calls[call] = None
+        self.calls[call] = None
         # Operations that are overdue but still pending were delayed by the program itself.
         left_s = latest - now + CALL_TIMEOUT_MARGIN_S if latest > now else GRACE_S_MAX
         if self._has_idle_timeout and self.kind.is_write and call.cost_bytes > SMALL_BYTES:
@@ -400,12 +417,12 @@ class Lane(ABC):
                 is_fastest = not 0 < self._fastest_s <= took_s
                 if is_fastest and kv_pb2.SECTION_STATUS_OK in response.statuses:
                     self._fastest_s = took_s
-                self._on_response(call, response)
+                self.responses.on_response(call, response)
             elif call.is_loser:
                 for queue, section in call.parts:
                     queue.on_attempt_failed(section, "another attempt was answered first")
             elif call.first is None or self.kind.is_write:  # a read's hedge is not retried
-                self._on_call_failed(call.parts, error)
+                self.responses.on_call_failed(call.parts, error)
         finally:
             self._remove_call(call)
 
@@ -415,16 +432,19 @@ class Lane(ABC):
         for queue, section in parts:
             partitions.append(queue.partition)
             bodies.append(section.body())
-        return batch_request(self._routing, self.kind.wire_kind, partitions, bodies)
+        request = batch_request(self._routing, self.kind.wire_kind, partitions, bodies)
+        if self.annotate is not None:
+            self.annotate(request, parts, self.node.address)
+        return request
 
     def _remove_call(self, call: BatchRpc) -> None:
         """Forgets a finished RPC, updates the latency estimate, and schedules the next send."""
-        del self._calls[call]
+        del self.calls[call]
         if self._hedges or call.hedges:
             self._hedges.pop(call, None)
             call.leave_race()
         took_s = min(self._loop.time() - call.started_s, OVERDUE_S_MAX)
-        self._latency_s += (took_s - self._latency_s) / 8
+        self.latency_s += (took_s - self.latency_s) / 8
         if call is self._main:
             self._main = None
         if self._suspects:
@@ -434,7 +454,7 @@ class Lane(ABC):
         # Flush after the callers just woken have run, to include their next operations.
         if self._after_callers is None:
             self._schedule_flush()
-        elif self._queues and not self._flush_scheduled:
+        elif self.queues and not self._flush_scheduled:
             self._flush_scheduled = True
             self._after_callers(self._flush)
 
@@ -442,7 +462,7 @@ class Lane(ABC):
 
     async def _connect(self) -> None:
         slow_s = 0.0 if self.connection.is_silent else SLOW_S
-        timer = self._loop.call_later(slow_s, self._on_slow_connection)
+        timer = self._loop.call_later(slow_s, self.hedging.on_slow_connection)
         try:
             connected = await self.connection.connected(CONNECT_TIMEOUT_S)
         finally:
@@ -451,17 +471,21 @@ class Lane(ABC):
         if connected:
             self._flush()
             return
-        queues = list(self._queues.values())
+        queues = list(self.queues.values())
         for queue in queues:
             self.remove_queue(queue)
-        self._on_unreachable(queues)
+        self.responses.on_unreachable(queues)
 
     # --- slow calls
 
     @property
+    def usual_s(self) -> float:
+        """How long a call of this lane usually takes."""
+        return max(self.latency_s, self._fastest_s)  # the average starts at 0
+
+    @property
     def _overdue_s(self) -> float:
-        usual_s = max(self._latency_s, self._fastest_s)  # the average starts at 0
-        return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * usual_s))
+        return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * self.usual_s))
 
     def _schedule_check(self) -> None:
         """Sets the timer for the calls in flight, unless the timer fires early enough.
@@ -471,10 +495,10 @@ class Lane(ABC):
         """
         now_s, overdue_s = self._loop.time(), self._overdue_s
         is_silent = self.connection.is_silent
-        due_s = next(iter(self._calls)).started_s + (_SILENT_SLOW_S if is_silent else SLOW_S)
+        due_s = next(iter(self.calls)).started_s + (_SILENT_SLOW_S if is_silent else SLOW_S)
         if due_s <= now_s:
             due_s = now_s + (_SILENT_SLOW_S if is_silent else overdue_s)
-        if self._queues and self._main is not None:
+        if self.queues and self._main is not None:
             due_s = min(due_s, self._main.started_s + overdue_s)
         if due_s < self._check_s:
             if self._overdue_timer is not None:
@@ -487,10 +511,10 @@ class Lane(ABC):
         """Checks the RPCs in flight for delays.
 
         If the current RPC is overdue, the next RPC no longer has to wait for it. Slow RPCs are
-        reported to `_on_slow_call`, or cancelled if no caller waits for them.
+        reported to `on_slow_call`, or cancelled if no caller waits for them.
         """
         self._overdue_timer, self._check_s = None, inf
-        if not self._calls:
+        if not self.calls:
             return
         now = self._loop.time()
         main = self._main
@@ -500,12 +524,12 @@ class Lane(ABC):
                 self._suspects.setdefault(queue.partition, None)
             self._schedule_flush()
         slow_s = _SILENT_SLOW_S if self.connection.is_silent else SLOW_S
-        for call in [each for each in self._calls if now - each.started_s >= slow_s]:
+        for call in [each for each in self.calls if now - each.started_s >= slow_s]:
             if call.response is not None and call.is_abandoned():
                 call.is_dropped = True
                 call.response.cancel()
             else:
-                self._on_slow_call(call, now - call.started_s)
+                self.hedging.on_slow_call(call, now - call.started_s)
         self._schedule_check()
 
     def _send_probes(self) -> None:
@@ -513,8 +537,8 @@ class Lane(ABC):
 
         A partition that really is stuck then cannot delay the operations of other partitions.
         """
-        for partition, queue in list(self._queues.items()):
-            if len(self._calls) >= CALLS_MAX - 1 + len(self._hedges):
+        for partition, queue in list(self.queues.items()):
+            if len(self.calls) >= CALLS_MAX - 1 + len(self._hedges):
                 return
             if partition not in self._suspects or self._suspects[partition] is not None:
                 continue

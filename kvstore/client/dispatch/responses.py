@@ -30,14 +30,16 @@ from itertools import compress
 from typing import Final
 
 from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.hedging import HEDGE_S_MAX, HedgingLane
-from kvstore.client.dispatch.lane import BatchRpc, CallSections, Queue
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.hedging import HEDGE_S_MAX, Hedging
+from kvstore.client.dispatch.lane import BatchRpc, CallSections, Lane, Queue, ResponseHandler
 from kvstore.client.dispatch.read_sections import IndexScans, StaleReads
 from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
 from kvstore.client.dispatch.write_queue import WriteQueue
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, THIS_KEY
 from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.byteslist import CodecError, decode_positions
 from kvstore.codec.results import CommandOutcome, Refusal
 from kvstore.errors import (
@@ -71,17 +73,39 @@ _VERDICTS: Final[dict[int, RetryVerdict]] = {
 """The verdict for each section status. An unlisted status from a newer node counts as UNKNOWN."""
 
 
-class RetryingLane(HedgingLane):
-    """A send queue to one node (`Lane`) that completes or retries operations after each RPC.
+def new_lane(dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> Lane:
+    """Returns a lane to `node` for operations of `kind`, complete with its handlers."""
+    connection = dispatcher.connections.to(node.address)
+    has_idle_timeout = dispatcher.idle_timeout_s > 0
+    lane = Lane(
+        dispatcher.routing, connection, kind, node, dispatcher.after_callers, has_idle_timeout
+    )
+    lane.hedging = hedging = Hedging(lane, dispatcher)
+    lane.responses = Responses(lane, dispatcher, hedging)
+    return lane
 
-    `Lane` decides what to send and when. This class interprets the responses and failures.
-    """
+
+class Responses(ResponseHandler):
+    """Completes or retries the operations of one lane after each of its RPCs."""
+
+    def __init__(self, lane: Lane, dispatcher: Dispatcher, hedging: Hedging) -> None:
+        self._lane = lane
+        self._dispatcher = dispatcher
+        self._hedging = hedging
+        self._routing = dispatcher.routing
+        self._loop = dispatcher.loop
+        self._kind = lane.kind
+        self._node = lane.node
+        self._name = lane.name
+
+    def _request_map_refresh(self) -> None:
+        self._dispatcher.refresher.request(self._lane.connection.address)
 
     # --- whole calls
 
-    def _on_unreachable(self, queues: list[Queue]) -> None:
+    def on_unreachable(self, queues: list[Queue]) -> None:
         """Makes `queues` back off after a failed connection, and then try other nodes."""
-        detail = f"no connection to {self.name}{self.connection.advice}"
+        detail = f"no connection to {self._name}{self._lane.connection.advice}"
         for queue in queues:
             self._avoid_node(queue)
             # Keep what a reachable replica has said about the others.
@@ -91,23 +115,23 @@ class RetryingLane(HedgingLane):
             self._dispatcher.park(queue)
         self._request_map_refresh()
 
-    def _on_call_failed(self, parts: CallSections, error: BaseException) -> None:
+    def on_call_failed(self, parts: CallSections, error: BaseException) -> None:
         """Splits a failed RPC if it was too large, or else fails or retries its batches."""
         if not isinstance(error, CallFailed) and any(_encoding_error(each) for _, each in parts):
             self._on_encoding_error(parts)
             return
-        failure = classify_error(error, self.name)
+        failure = classify_error(error, self._name)
         operations = sum([len(section) for _, section in parts])
         can_split = operations > 1 and (len(parts) > 1 or parts[0][1].doubt_reason is None)
         if failure.request_too_large and can_split:
             size = sum([section.cost_bytes() for _, section in parts])
-            self.size.record_refusal(size, self._loop.time())
+            self._lane.size.record_refusal(size, self._loop.time())
             for queue, section in parts:
                 self._rebatch(queue, section)
             return
-        if not self.kind.is_write:
+        if not self._kind.is_write:
             # Shrink after any failure: the connection may never last for a large response.
-            self.size.record_failed_reads(operations)
+            self._lane.size.record_failed_reads(operations)
             if failure.response_too_large and can_split:
                 for queue, section in parts:
                     queue.requeue(section)
@@ -128,12 +152,12 @@ class RetryingLane(HedgingLane):
             else:
                 self._rebatch(queue, section)
 
-    def _on_response(self, call: BatchRpc, response: kv_pb2.BatchResponse) -> None:
+    def on_response(self, call: BatchRpc, response: kv_pb2.BatchResponse) -> None:
         """Completes or retries the batch of each partition in `response`, independently."""
         parts, statuses, results = call.parts, response.statuses[:], response.results[:]
         if not len(statuses) == len(results) == len(parts):
             problem = f"{len(statuses)} sections answered of {len(parts)}"
-            self._on_call_failed(parts, CodecError(problem))
+            self.on_call_failed(parts, CodecError(problem))
             return
         if response.HasField("map"):
             self._dispatcher.adopt_map(response.map)
@@ -154,7 +178,7 @@ class RetryingLane(HedgingLane):
             try:
                 rest = section.complete(results[number])
             except CodecError as error:
-                self._on_section_failed(queue, section, classify_error(error, self.name))
+                self._on_section_failed(queue, section, classify_error(error, self._name))
                 continue
             if isinstance(rest, Refusal):
                 self._on_command_refused(queue, section, rest)
@@ -163,7 +187,7 @@ class RetryingLane(HedgingLane):
             if rest is not section:
                 queue.settle(section)
             if isinstance(rest, WriteSection) and rest.was_key_locked:
-                self._dispatcher.delay_locked_writes(queue, rest, self._latency_s)
+                self._dispatcher.delay_locked_writes(queue, rest, self._lane.latency_s)
             elif rest is not None:
                 queue.requeue(rest)
                 self._dispatcher.resubmit(queue)
@@ -173,15 +197,15 @@ class RetryingLane(HedgingLane):
         size = max(call.cost_bytes, response_bytes)
         if size > SMALL_BYTES:
             now_s = self._loop.time()
-            self.size.record_call(size, now_s - call.started_s, now_s)
-            self._record_progress(call)
+            self._lane.size.record_call(size, now_s - call.started_s, now_s)
+            self._hedging.record_progress(call)
         if (
             call.first is not None
-            and self._loop.time() - call.started_s < self._hedge_after_s() / 2
+            and self._loop.time() - call.started_s < self._hedging.hedge_after_s() / 2
         ):
             call.parts[0][0].outbox.hedges.refund()
-        if not self.kind.is_write:
-            self.size.record_reads(sum([len(each) for _, each in call.parts]), response_bytes)
+        if not self._kind.is_write:
+            self._lane.size.record_reads(sum([len(each) for _, each in call.parts]), response_bytes)
 
     def _give_up_if_too_late(
         self, call: BatchRpc, section: Section, response: kv_pb2.BatchResponse, number: int
@@ -196,18 +220,18 @@ class RetryingLane(HedgingLane):
             and section.cost_bytes() > SMALL_BYTES
         ):
             details = response.details[number : number + 1]
-            section.fail(partial(OutcomeUnknown, ": ".join([self.name, *details])))
+            section.fail(partial(OutcomeUnknown, ": ".join([self._name, *details])))
 
     def _record_index(self, partition: PartitionId, index: int) -> None:
         """Records the log index of a response, so that later session reads see nothing older."""
-        if self.kind is not IndexScans:
+        if self._kind is not IndexScans:
             self._routing.raise_floor(partition, index)
         else:
             self._dispatcher.indexes.record(partition, index)
-        if self.kind.is_write:
+        if self._kind.is_write:
             self._routing.raise_write_floor(partition, index)
-        elif self.kind.allows_any_replica:
-            self._routing.mark_responsive(self.node.replica)
+        elif self._kind.allows_any_replica:
+            self._routing.mark_responsive(self._node.replica)
 
     def _receipts(self, parts: CallSections, response: kv_pb2.BatchResponse) -> list[Receipt]:
         """Returns a receipt for each of `parts`, which says which node served it and from which
@@ -216,7 +240,7 @@ class RetryingLane(HedgingLane):
         indexes, terms, revisions = response.indexes[:], response.terms[:], response.revisions[:]
         if not len(indexes) == len(terms) == len(revisions) == len(parts):
             return []
-        node, level = self.node.node_id, self.kind.level
+        node, level = self._node.node_id, self._kind.level
         return [
             Receipt(node, queue.partition, terms[at], revisions[at], indexes[at], level)
             for at, (queue, _section) in enumerate(parts)
@@ -229,7 +253,7 @@ class RetryingLane(HedgingLane):
     ) -> None:
         """Retries or fails the batch at position `number` of `response`, whose status is not OK."""
         (queue, section), status = call.parts[number], response.statuses[number]
-        if (first := call.first) is not None and not self.kind.is_write:
+        if (first := call.first) is not None and not self._kind.is_write:
             if status not in _REDIRECTS or self._routing.is_slow(first.replica, HEDGE_S_MAX):
                 return  # a read's hedge is only redirected, and not beside a slow response
             first.resent += tuple([each for its_queue, each in first.parts if its_queue is queue])
@@ -239,7 +263,7 @@ class RetryingLane(HedgingLane):
             self._on_not_leader(queue, section, ReplicaId(leader))
             return
         detail = response.details[number] if number < len(response.details) else ""
-        where = f"{self.name}, partition {queue.partition}"
+        where = f"{self._name}, partition {queue.partition}"
         message = f"{where}: {detail or 'no details'}"
         if status == kv_pb2.SECTION_STATUS_DENIED and number in response.read_only_sections:
             self._on_read_only(queue, section, response.results[number], detail)
@@ -255,7 +279,7 @@ class RetryingLane(HedgingLane):
                 self._retry(
                     queue, section, AttemptFailure(message, RetryVerdict.OVERLOADED), at_once=True
                 )
-        elif status == kv_pb2.SECTION_STATUS_BEHIND and self.kind.allows_any_replica:
+        elif status == kv_pb2.SECTION_STATUS_BEHIND and self._kind.allows_any_replica:
             self._on_replica_behind(queue, section, message)
         else:
             verdict = _VERDICTS.get(status, RetryVerdict.UNKNOWN)
@@ -271,7 +295,7 @@ class RetryingLane(HedgingLane):
         if isinstance(queue.section, StaleReads):
             # The replica may be fresh enough for the more lenient reads in the section.
             queue.operations_max = queue.section.put_lenient_first(least_bound)
-        self._routing.mark_lagging(queue.partition, self.node.replica)
+        self._routing.mark_lagging(queue.partition, self._node.replica)
         if self._routing.has_readers(queue.partition):
             self._dispatcher.resubmit(queue)
         else:
@@ -352,14 +376,14 @@ class RetryingLane(HedgingLane):
 
     def _on_not_leader(self, queue: Queue, section: Section, leader: ReplicaId) -> None:
         """Retries a batch that reached a non-leader. `leader` is that node's hint, or 0."""
-        partition, replica = queue.partition, self.node.replica
+        partition, replica = queue.partition, self._node.replica
         hint = {partition: leader} if leader else {}
         if not queue.on_attempt_failed(section, None):
             self._routing.avoid_replica(partition, replica)
             self._dispatcher.learn_leaders(hint)
             return
         # Keep an earlier failure: a leader's reason tells the user more than "does not lead".
-        not_leader = AttemptFailure(f"{self.name} does not lead partition {partition}")
+        not_leader = AttemptFailure(f"{self._name} does not lead partition {partition}")
         self._avoid_node(queue)
         queue.record_failure(queue.failure or not_leader)
         queue.requeue(section)
@@ -386,7 +410,7 @@ class RetryingLane(HedgingLane):
             self._dispatcher.indexes.record_eviction(queue.partition, 1)
         if not needs_handling:
             return
-        message = f"{self.name}, partition {queue.partition}"
+        message = f"{self._name}, partition {queue.partition}"
         if refusal.outcome is CommandOutcome.FORGOTTEN:
             problem = f"{message}: this client had abandoned the write; it may have been applied"
             self._fail_section(queue, section, partial(OutcomeUnknown, problem))
@@ -408,7 +432,7 @@ class RetryingLane(HedgingLane):
             section, failure.detail if verdict is RetryVerdict.UNKNOWN else None
         ):
             if verdict in (RetryVerdict.AGAIN, RetryVerdict.UNKNOWN):
-                self._routing.avoid_replica(queue.partition, self.node.replica)
+                self._routing.avoid_replica(queue.partition, self._node.replica)
         elif failure.is_final:
             self._fail_section(queue, section, failure.error)
         else:
@@ -418,11 +442,11 @@ class RetryingLane(HedgingLane):
 
     def _avoid_node(self, queue: Queue) -> None:
         """Makes routing try other nodes first, because this one did not serve `queue`."""
-        if self.kind.allows_any_replica:
+        if self._kind.allows_any_replica:
             # The failure says nothing about who the leader is.
-            self._routing.mark_unresponsive(self.node.replica)
+            self._routing.mark_unresponsive(self._node.replica)
         else:
-            self._routing.avoid_replica(queue.partition, self.node.replica)
+            self._routing.avoid_replica(queue.partition, self._node.replica)
 
     def _retry(
         self, queue: Queue, section: Section, failure: AttemptFailure, *, at_once: bool = False

@@ -13,8 +13,8 @@ from typing import Any, Final, Protocol
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.lane import CallSections, Queue
-from kvstore.client.dispatch.responses import RetryingLane
+from kvstore.client.dispatch.lane import CallSections, Lane, Queue
+from kvstore.client.dispatch.responses import new_lane
 from kvstore.client.dispatch.sections import Section
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.generated.kvstore.v1 import kv_pb2
@@ -69,7 +69,7 @@ class TracedOperations:
 
         Also records in each span that its operation is being sent to `address`.
         """
-        for position, (queue, section) in enumerate(parts):
+        for position, (queue, section) in enumerate(parts if self.spans else []):
             contexts: dict[bytes, None] = {}
             for future in section.futures:
                 span = self.spans.get(future)
@@ -117,21 +117,10 @@ class TracedDispatcher(Dispatcher):
         return future
 
 
-class TracedLane(RetryingLane):
-    """A send queue to one node (lane) that marks the traced operations in each request."""
-
-    def __init__(
-        self,
-        operations: TracedOperations,
-        dispatcher: Dispatcher,
-        kind: type[Section],
-        node: NodeInfo,
-    ) -> None:
-        super().__init__(dispatcher, kind, node)
-        self._operations = operations
-
-    def _build_request(self, parts: CallSections) -> kv_pb2.BatchRequest:
-        request = super()._build_request(parts)
-        if self._operations.spans:
-            self._operations.annotate_request(request, parts, self.node.address)
-        return request
+def new_traced_lane(
+    operations: TracedOperations, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo
+) -> Lane:
+    """Returns a lane to `node` that marks the traced operations in each request."""
+    lane = new_lane(dispatcher, kind, node)
+    lane.annotate = operations.annotate_request
+    return lane
