@@ -15,6 +15,7 @@
 | 6     | 0.8.0    | placement puts zones before an even load                               |
 | 7     | 0.9.0    | a missing zone is unknown; full nodes give their surplus back;         |
 |       |          | the write that acquires a lock also fences out its former holders      |
+| 8     | 0.11.0   | leaders are spread evenly, whatever the weights of the nodes           |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
@@ -51,7 +52,10 @@ SURPLUS_RETURNS: Final = 7
 """From this level on, a node that fills up gives back the partitions that it took for its zone."""
 FENCING_ACQUIRE: Final = 7
 """From this level on, a put may carry its own revision as its fencing token (codec/change.py)."""
-LEVEL: Final = NAMED_ZONES
+EVEN_LEADERS: Final = 8
+"""From this level on, the weights of the nodes have no say in who leads. The meta leader of an
+older release would move the leaders back."""
+LEVEL: Final = EVEN_LEADERS
 """The highest level that this release supports."""
 
 

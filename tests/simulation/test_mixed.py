@@ -13,7 +13,7 @@ from kvstore.client.dispatch.routing import Routing
 from kvstore.client.lock.lock_wait import LockWaiter
 from kvstore.client.txn.state import TxnState
 from kvstore.client.watch import live
-from kvstore.cluster import levels
+from kvstore.cluster.levels import LEVEL
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.judge.mixed.feature_pairs import FEATURE_PAIRS
 from kvstore.proof.simulation import run as simulation
@@ -94,11 +94,11 @@ def test_a_mixed_seed_violates_no_invariant_and_is_deterministic(profile: str) -
     assert first.hash == second.hash
 
 
-@pytest.mark.parametrize("path", [(0, 1, 2, levels.LEVEL), (2, 3, levels.LEVEL)])
+@pytest.mark.parametrize("path", [(0, 1, 2, LEVEL), (2, 3, LEVEL), (LEVEL - 1, LEVEL)])
 def test_an_upgrade_goes_through_the_feature_levels(
     monkeypatch: pytest.MonkeyPatch, path: tuple[int, ...]
 ) -> None:
-    """A run is too short for all levels, so two paths share them."""
+    """A run is too short for all levels, so several paths share them."""
     chosen = [each for each in upgrade._MIXED_WORKLOAD_PATHS if each[0] == path[0]]
     monkeypatch.setattr(upgrade, "_MIXED_WORKLOAD_PATHS", chosen)
     seen: set[int] = set()

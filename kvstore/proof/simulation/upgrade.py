@@ -28,6 +28,7 @@ _MIXED_WORKLOAD_PATHS: Final[list[_UpgradePath]] = [
     (ELASTIC, [(LEVEL, 0.2, 0.7)]),
     (VERSIONED_RULES, [(LARGE_TRANSACTIONS, 0.1, 0.3), (LEVEL, 0.5, 0.7)]),
     (LARGE_TRANSACTIONS, [(LEVEL, 0.2, 0.7)]),
+    (LEVEL - 1, [(LEVEL, 0.2, 0.7)]),
 ]
 
 
