@@ -24,6 +24,7 @@ from kvstore.redis.server.failures import OutageReply
 from kvstore.redis.server.parser import ProtocolError, RequestParser
 from kvstore.redis.server.pops import POP_COMMANDS
 from kvstore.redis.server.session import GatewayState, RedisSession
+from kvstore.redis.server.subscribes_in_progress import concerns_subscribers
 
 _HTTP_WORDS: Final = (b"POST", b"HOST:")
 """Words that reveal an HTTP request.
@@ -48,6 +49,7 @@ class RedisConnection(asyncio.Protocol):
     def __init__(self, shared: GatewayState, connections: set[RedisConnection]) -> None:
         """Creates a connection, which keeps itself in `connections` while its task runs."""
         self.task: asyncio.Task[None]
+        self.received_bytes = 0
         self._shared = shared
         self._connections = connections
         self._session: RedisSession
@@ -96,6 +98,7 @@ class RedisConnection(asyncio.Protocol):
             return
         self._shared.statistics.input_bytes += len(data)
         self._silent_at = self._shared.silence.start()
+        self.received_bytes += len(data)
         self._parser.feed(data)
         self._wake()
         buffered = len(self._parser)
@@ -276,6 +279,8 @@ class RedisConnection(asyncio.Protocol):
         session.last_command = calls[-1].command.name
         session.active_s = time.monotonic()
         self._running_since_s = self._loop.time()
+        if self._shared.subscribes.by_connection and self._concern_subscribers(calls):
+            await self._shared.subscribes.wait()
         if len(calls) == 1:
             replies = [await self._run_single(request)]
         else:
@@ -288,6 +293,11 @@ class RedisConnection(asyncio.Protocol):
         self._running_since_s = session.abandoned_batch_s = math.inf
         self._record_duration(calls, is_blocking)
         return replies
+
+    def _concern_subscribers(self, calls: list[CommandCall]) -> bool:
+        login = self._session.login
+        writes_notify = login is not None and any(login.store.notified)
+        return any(concerns_subscribers(each, writes_notify=writes_notify) for each in calls)
 
     def _refuse(self, error: RedisError) -> None:
         """Records an invalid request, which ends the connection or spoils its MULTI."""
@@ -321,7 +331,8 @@ class RedisConnection(asyncio.Protocol):
         """
         command, follows_write = call.command, self._loop.time() - self._wrote_s < _PIPELINE_GAP_S
         if command.name in _SUBSCRIBES:
-            return await run_subscribe(self._session, call)
+            with self._shared.subscribes.running(self, self.received_bytes - len(self._parser)):
+                return await run_subscribe(self._session, call)
         reply = await run_command(self._session, call)
         if isinstance(reply, OutageReply):
             is_alone = not (follows_write or self._follows_others or self._has_more_input())

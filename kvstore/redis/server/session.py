@@ -21,6 +21,7 @@ from kvstore.redis.server.pops import PopTracker
 from kvstore.redis.server.silence import SilenceClock
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.stream_ends import StreamEnds
+from kvstore.redis.server.subscribes_in_progress import SubscribesInProgress
 from kvstore.redis.server.users import GatewayUser, GatewayUsers, login_required
 
 _log: Final = structlog.get_logger("kvstore.redis")
@@ -55,6 +56,7 @@ class GatewayState:
     sessions: dict[int, RedisSession] = field(default_factory=dict)
     silence: SilenceClock = field(default_factory=SilenceClock)
     pops: PopTracker = field(default_factory=PopTracker)
+    subscribes: SubscribesInProgress = field(default_factory=SubscribesInProgress)
     input_bytes: int = 0
     """The bytes that have arrived on all connections, and were not yet run."""
 
