@@ -20,6 +20,9 @@ ANCHOR_PREFIX: Final = b"\0partition/"
 which it has only read ranges, the transaction makes up an anchor key, which it never reads or
 writes."""
 
+PROBE_SUFFIX: Final = b"\0probe"
+"""Ends the keys that an HTTP gateway makes up, and reads to learn whether partitions respond."""
+
 _OPENING: Final = ord("{")
 
 

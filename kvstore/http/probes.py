@@ -10,7 +10,7 @@ from collections.abc import Coroutine, Iterable
 from typing import Any, Final
 
 from kvstore import ResourceExhausted, Unavailable
-from kvstore.codec.routing import partition_for
+from kvstore.codec.routing import PROBE_SUFFIX, partition_for
 from kvstore.http.limits import OUTAGE_S
 from kvstore.http.logins import Login
 
@@ -34,7 +34,7 @@ def partition_probes(login: Login, prefix: bytes = b"") -> list[Probe]:
 
     keys: dict[int, bytes] = {}
     for byte in range(256):
-        key = (b"%b%c\0probe" % (prefix, byte))[: max(login.key_bytes_max, len(prefix))]
+        key = (b"%b%c%b" % (prefix, byte, PROBE_SUFFIX))[: max(login.key_bytes_max, len(prefix))]
         keys.setdefault(partition_for(key, login.partitions), key)
         if len(keys) == min(login.partitions, _PARTITIONS_MAX):
             break

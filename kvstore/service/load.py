@@ -22,7 +22,7 @@ from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 from kvstore.codec.byteslist import ABSENT, length_at, string_at
 from kvstore.codec.command import BODY_AT, kinds_of
 from kvstore.codec.results import REVISIONS_AT
-from kvstore.codec.routing import hash64
+from kvstore.codec.routing import PROBE_SUFFIX, hash64
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.service.hot_keys import HotKeySketch, counter_indexes
@@ -58,8 +58,8 @@ _KEYS_AT: Final[dict[int, int]] = {
 }
 """By section kind, the offset of the list of keys in a read's body."""
 _U32: Final = Struct("<I")
-_GATEWAY_SETTING: Final = b"\xffKV\x00notify-keyspace-events"
-"""Ends the keys that even an idle Redis gateway polls, which would hide the user's hot keys."""
+_POLLED_BY_GATEWAYS: Final = (b"\xffKV\x00notify-keyspace-events", PROBE_SUFFIX)
+"""The ends of the keys that even an idle gateway polls, which would hide the user's hot keys."""
 
 
 @unique
@@ -185,7 +185,7 @@ class LoadTracker:
             else:
                 key, size = _sample_read(kind, body, result, position)
             self.bytes[partition] += size * self._stride
-            if key.endswith(_GATEWAY_SETTING):
+            if key.endswith(_POLLED_BY_GATEWAYS):
                 self._operations_seen -= self._stride  # or the polls would lengthen the stride
             else:
                 self._samples.append((key, size, self._stride, kind == _WRITE))

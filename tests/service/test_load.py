@@ -11,6 +11,7 @@ from kvstore.codec.byteslist import encode_list, encode_optional_list
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.read_level import encode_level_read, with_bound
 from kvstore.codec.results import CommandOutcome, encode_refusal, encode_results
+from kvstore.codec.routing import PROBE_SUFFIX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.redis.core.layout import DATABASES, KeyLayout
 from kvstore.redis.notifications.channels import SETTING
@@ -100,9 +101,10 @@ def test_rates_and_hot_keys_cover_only_the_recent_window() -> None:
     assert not load.hottest(HotBy.WRITES, 1, later_s)
 
 
-def test_the_polls_of_a_redis_gateway_hide_no_key_that_was_read_once() -> None:
+def test_the_polls_of_gateways_hide_no_key_that_was_read_once() -> None:
     load, layout = LoadTracker(), KeyLayout(b"any prefix/")
     polled = [layout.private_channel(each, SETTING) for each in range(DATABASES)]
+    polled += [b"%c%b" % (byte, PROBE_SUFFIX) for byte in range(16)]
     read = [b"key/%d" % each for each in range(10)]
     for second, key in enumerate(read):
         for keys in ([layout.channel(SETTING), *polled], [key]):
