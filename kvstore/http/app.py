@@ -72,7 +72,7 @@ class Application:
             if exchange.path == WATCH_PATH:
                 await end_watch(exchange, response)
             else:
-                await exchange.respond(response, partial(self._response, exchange))
+                await exchange.respond(response)
                 self.durations.observe(time.monotonic() - began_s)
         except ClientDisconnect:
             pass
@@ -81,7 +81,7 @@ class Application:
             if exchange.status:
                 self.statuses[exchange.status] += 1
 
-    async def _response(self, exchange: Exchange, *, is_over_limit: bool = False) -> Response:
+    async def _response(self, exchange: Exchange, *, is_over_limit: bool) -> Response:
         try:
             self._check_origin(exchange)
             if is_over_limit:
@@ -93,8 +93,8 @@ class Application:
             return problem_response(problem)
 
     def _check_origin(self, exchange: Exchange) -> None:
-        host = exchange.headers.get("host", "")
-        if not is_allowed_host(host, self._hosts):
+        host = exchange.headers.get("host")  # only HTTP/1.0 may lack it, and no browser does
+        if host is not None and not is_allowed_host(host, self._hosts):
             advice = "use its IP address, or start it with --allow-host and that name"
             raise Refusal(421, f"the gateway is not at {host[:100]!r}: {advice}")
         if is_cross_site(exchange.headers):

@@ -121,8 +121,9 @@ class Capacity:
         self._medium_bodies = Quota(limits.MEDIUM_BODIES_BYTES_MAX, "transfers", timeout_s)
         self._large_bodies = Quota(limits.LARGE_BODIES_BYTES_MAX, "large transfers", timeout_s)
         self.set_aside = Quota(limits.SET_ASIDE_BYTES_MAX, "slow transfers", 0)
-        self.suspended = Quota(connections_max // 4, "suspended downloads", 0)
-        """Downloads that hold no memory. They must not take all connections instead."""
+        self.files = Quota(limits.FILES_BYTES_MAX, "downloads from files", 0)
+        self.file_bytes_min = 4 * limits.FILES_BYTES_MAX // connections_max
+        """Downloads from files hold no memory. They must not take all connections instead."""
         self.reads = ReadQuota(limits.READS_MAX, "reads", timeout_s)
         self.scans = ReadQuota(limits.SCANS_MAX, "listings", timeout_s)
         self.watch_scans = ReadQuota(limits.SCANS_MAX - 1, "starts of watches", timeout_s)

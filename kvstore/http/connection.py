@@ -16,7 +16,6 @@ from uvicorn.server import ServerState
 
 from kvstore.http import limits
 from kvstore.http.app import OVER_LIMIT
-from kvstore.http.exchange import TRANSPORT
 from kvstore.http.responses import Refusal, problem_response
 from kvstore.http.watch import WATCH_PATH
 
@@ -39,6 +38,7 @@ class Connection(HttpToolsProtocol):
 
     def __init__(self, config: Config, state: ServerState, connections_max: int) -> None:
         super().__init__(config, state, app_state={})
+        self.url = b""
         self._connections_max = connections_max
         self._stalled_s = 0.0
         self._silent_s = 0.0
@@ -53,7 +53,6 @@ class Connection(HttpToolsProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Keeps the send buffers small, so that they show whether the client is reading."""
         super().connection_made(transport)
-        self.app_state[TRANSPORT] = transport
         if len(self.connections) > self._connections_max:
             self.app_state[OVER_LIMIT] = True
         transport.set_write_buffer_limits(limits.SMALL_BYTES)
@@ -99,7 +98,10 @@ class Connection(HttpToolsProtocol):
         self._parse(b"\r\n".join((line, *headers, b"", rest)))
 
     def _check_head(self) -> None:
-        if self._head_bytes > limits.HEAD_BYTES_MAX or len(self.headers or ()) > limits.HEADERS_MAX:
+        if self._head_bytes > limits.HEAD_BYTES_MAX:
+            is_url = not self._is_in_body and 2 * len(self.url) > self._head_bytes
+            raise Refusal(414 if is_url else 431, _HEAD_TOO_LARGE)
+        if len(self.headers or ()) > limits.HEADERS_MAX:
             raise Refusal(431, _HEAD_TOO_LARGE)
 
     def on_message_begin(self) -> None:
@@ -123,7 +125,8 @@ class Connection(HttpToolsProtocol):
         self._check_is_unambiguous()
         if not self.parser.should_upgrade():
             if self.parser.get_http_version() == "1.0":
-                self.app = self._serve_without_chunks
+                self.app, self.expect_100_continue = self._serve_without_chunks, False
+                self.headers[:] = [each for each in self.headers if each[0] != b"expect"]
             super().on_headers_complete()
             self._is_in_body, self._head_bytes = True, 0
             if OVER_LIMIT in self.app_state:
@@ -133,9 +136,11 @@ class Connection(HttpToolsProtocol):
         if b"#" in self.url:  # the parser would drop the rest
             raise Refusal(400, "the URL has a fragment: write # as %23")
         names = [name for name, _ in self.headers]
+        is_old = self.parser.get_http_version() != "1.1"
         if names.count(b"host") > 1:
             raise Refusal(400, "the request has several Host headers: send one")
-        is_old = self.parser.get_http_version() != "1.1"
+        if not is_old and b"host" not in names:
+            raise Refusal(400, "the request has no Host header: send one")
         if is_old and self.parser.get_method() in _WITH_BODY and _FRAMING.isdisjoint(names):
             raise Refusal(400, "the body has no length: send Content-Length, or use HTTP/1.1")
 
@@ -202,10 +207,10 @@ class Connection(HttpToolsProtocol):
         return not is_idle
 
     def retire(self, within: float = limits.CONTENDED_TIMEOUT_S) -> None:
-        """Makes the next response the last one. An idle connection stays open for a moment,
-        because a request may be on its way."""
+        """Makes the next response the last one. An idle or unused connection stays open for a
+        moment, because a request may be on its way."""
         super().retire(within)
-        if not (self._is_receiving or self._is_serving):
+        if not self._is_serving:
             self._stalled_s = 0.0
 
     def abort(self) -> None:
@@ -244,5 +249,6 @@ class Connection(HttpToolsProtocol):
         response, status = problem_response(refusal), HTTPStatus(refusal.status)
         lines = [f"HTTP/1.1 {status.value} {status.phrase}".encode(), b"connection: close"]
         lines += map(b": ".join, self.server_state.default_headers + response.raw_headers)
-        self.transport.write(b"\r\n".join((*lines, b"", response.body)))
+        is_head = self.url and self.parser.get_method() == b"HEAD"
+        self.transport.write(b"\r\n".join((*lines, b"", b"" if is_head else response.body)))
         self.transport.close()

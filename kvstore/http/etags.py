@@ -17,7 +17,8 @@ ANY: Final = "*"
 ETAG_PATTERN: Final = r'(?:W/)?("[!#-~]*")'
 """Proxies that compress a response add `W/`. The ETag still names the same revision."""
 _ETAG: Final = re.compile(ETAG_PATTERN)
-_ETAG_LIST: Final = re.compile(rf"{ETAG_PATTERN}(?:[ \t]*,[ \t]*{ETAG_PATTERN})*")
+_ETAG_LIST: Final = re.compile(rf"[ \t,]*{ETAG_PATTERN}(?:[ \t]*,[ \t,]*{ETAG_PATTERN})*[ \t,]*")
+"""Empty elements are allowed (RFC 9110, 5.6.1.2). An empty list is not: it may be an accident."""
 _OWN_ETAG: Final = re.compile(r'"([0-9a-f]+)-([1-9][0-9]{0,18})"')
 
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
@@ -19,19 +18,16 @@ from kvstore.http.capacity import Capacity, Quota
 from kvstore.http.limits import (
     CONTENDED_TIMEOUT_S,
     PIECE_BYTES,
-    READER_TIMEOUT_S,
     SMALL_BYTES,
     WAITING_UPLOADS_MAX,
 )
 from kvstore.http.responses import NO_CACHE, Refusal
+from kvstore.http.unsent_body import UnsentBody
 
 Read = Callable[[], Awaitable[Response]]
 
-TRANSPORT: Final = "transport"
-"""The name of the connection's transport in the ASGI state."""
 _STRAY_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _DISCARD_S: Final = 1.0
-_RETRY_S: Final = 0.1
 
 
 class Exchange:
@@ -152,20 +148,19 @@ class Exchange:
             del response
             await self._hold(size + size // 4)  # the response may grow meanwhile
 
-    async def respond(self, response: Response, read_again: Read | None = None) -> None:
-        """Sends a whole response. For a slow reader, a GET may be repeated with `read_again`."""
+    async def respond(self, response: Response) -> None:
+        """Sends a whole response."""
         if self._has_unread_body:
             await self._discard_body(response)
         await self.begin(response.status_code, [NO_CACHE, *response.raw_headers])
         if len(response.body) <= SMALL_BYTES:
             await self.end(response.body)
             return
-        is_repeatable = self.method == "GET" and self.declared_bytes == 0
-        for start in range(0, len(response.body), PIECE_BYTES):
-            while not await self._is_reading():
-                await self._make_way(response, read_again if is_repeatable else None)
-            await self.write(response.body[start : start + PIECE_BYTES])
-        response.body = b""
+        with closing(UnsentBody(response)) as body:
+            for start in range(0, body.size, PIECE_BYTES):
+                while not await self._is_reading():
+                    await self._make_way(body)
+                await self.write(await body.read(start, PIECE_BYTES))
         self.release()
         await self.end(b"")
 
@@ -173,38 +168,17 @@ class Exchange:
         """Returns whether the client takes more of the response within a moment."""
         with suppress(TimeoutError):
             async with asyncio.timeout(CONTENDED_TIMEOUT_S):
-                await self._wait_for_reader()
+                await self._send({"type": "http.response.body", "more_body": True})
                 return True
         return False
 
-    async def _wait_for_reader(self) -> None:
-        await self._send({"type": "http.response.body", "more_body": True})
-
-    async def _make_way(self, response: Response, read_again: Read | None) -> None:
-        """If requests wait for the memory of `response`, sets the body aside. If there is no room
-        for that, drops the body until the client reads on."""
+    async def _make_way(self, body: UnsentBody) -> None:
+        """If requests wait for the memory of `body`, sets it aside, or else moves it to a file."""
         is_needed = self._held_in and self._held_in.waiting
-        if not is_needed or self.try_set_aside(len(response.body)):
+        if not is_needed or self.try_set_aside(body.size):
             return
-        if read_again and self._try_move_to(self.capacity.suspended, 1):
-            fingerprint, response.body = _fingerprint(response), b""
-            await self._wait_for_reader()
+        if await body.move_to_file(self.capacity.files, self.capacity.file_bytes_min):
             self.release()
-            response.body = await self._same_body(fingerprint, read_again)
-
-    async def _same_body(self, fingerprint: int, read_again: Read) -> bytes | memoryview:
-        """Reads the body again. If it has changed, cuts the response short."""
-        transport, end_s = self._scope["state"][TRANSPORT], time.monotonic() + READER_TIMEOUT_S
-        while not transport.is_closing() and time.monotonic() < end_s:
-            response = await read_again()
-            if _fingerprint(response) == fingerprint:
-                return response.body
-            if response.status_code != 503:
-                break
-            await asyncio.sleep(_RETRY_S)
-        transport.abort()
-        await self.wait_for_disconnect()
-        raise ClientDisconnect
 
     async def _discard_body(self, response: Response) -> None:
         """Lets the client finish sending: a reset connection would hide the response from it."""
@@ -230,10 +204,6 @@ class Exchange:
     async def end(self, data: bytes | memoryview) -> None:
         """Sends the last part of the response's body."""
         await self._send({"type": "http.response.body", "body": data})
-
-
-def _fingerprint(response: Response) -> int:
-    return hash((response.status_code, *response.raw_headers, response.body))
 
 
 def percent_decoded(text: bytes) -> bytes:

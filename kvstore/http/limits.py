@@ -24,6 +24,8 @@ MEDIUM_BODIES_BYTES_MAX: Final = 8 << 20
 LARGE_BODIES_BYTES_MAX: Final = 32 << 20
 SET_ASIDE_BYTES_MAX: Final = 32 << 20
 """The unsent data of slow readers that have made way for waiting requests."""
+FILES_BYTES_MAX: Final = 256 << 20
+"""The temporary files of slow downloads for which there is no room to be set aside."""
 WAITING_UPLOADS_MAX: Final = 256
 """Each waiting upload holds the part of its body that arrived with its headers."""
 READS_MAX: Final = 32

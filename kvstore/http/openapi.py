@@ -24,12 +24,13 @@ _ERRORS: Final = {
     409: "The key has a read-only prefix.",
     412: "A condition does not hold.",
     413: "The body is too large.",
+    414: "The URL is too long.",
     421: "The Host header has a name that --allow-host does not list.",
     431: "The URL and the headers are too large.",
     503: "Nothing was applied. Try again later.",
     504: "The write may have been applied, or may still be applied.",
 }
-_COMMON_ERRORS: Final = (400, 401, 403, 421, 431)
+_COMMON_ERRORS: Final = (400, 401, 403, 414, 421, 431)
 _WRITE_ERRORS: Final = (408, 409, 412, 413, 503, 504)
 _EVENTS: Final = (
     "Server-sent events: `reset`, a `put` with an Item for each present key, `synced`, and then a"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import time
 import tomllib
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,6 +13,7 @@ import pytest
 
 from kvstore import Client, LocalCluster
 from kvstore.cli.process import http as http_command
+from kvstore.http.limits import CONTENDED_TIMEOUT_S
 from tests.conftest import Command, error_line
 from tests.http.support import ROOT, Http, head, load, read_to_end, run_gateway
 from tests.support.waiting import block_until
@@ -82,6 +84,16 @@ def test_a_stop_serves_the_requests_that_are_on_their_way(node: LocalCluster) ->
         assert b"connection: close" in (response := read_to_end(kept))
         assert {response[:12], *(each.recv(12) for each in unaccepted)} == {b"HTTP/1.1 204"}
         assert gateway.process.wait(60) == 0
+
+
+def test_a_stop_waits_for_the_first_request_of_an_old_connection(node: LocalCluster) -> None:
+    with run_gateway(node.endpoints) as gateway, gateway.http.connect() as unused:
+        time.sleep(CONTENDED_TIMEOUT_S + 1)
+        gateway.process.terminate()
+        block_until(lambda: b"stopping" in gateway.monitoring("GET", "/readyz").body)
+        time.sleep(0.1)
+        unused.sendall(head("PUT /v1/kv/a"))
+        assert read_to_end(unused).startswith(b"HTTP/1.1 204")
 
 
 def test_errors_say_whether_a_write_may_have_been_applied() -> None:

@@ -8,7 +8,6 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from http.client import HTTPResponse, IncompleteRead
 from itertools import cycle, islice
 
 import pytest
@@ -62,7 +61,7 @@ def assert_within_memory(gateway: Gateway) -> None:
     [
         (head("PUT /v1/kv/a", f"Content-Length: {1 << 40}", "Expect: 100-continue"), b"413"),
         (head("POST /v1/txn", f"Content-Length: {3 * MIB}"), b"413"),
-        (b"GET /" + b"a" * 40_000, b"431"),
+        (b"GET /" + b"a" * 40_000, b"414"),
         (head("GET /v1/kv/a", *["a: b"] * 100), b"431"),
         (head("PUT /v1/kv/a", "Transfer-Encoding: chunked") + b"0\r\na: " + b"b" * 50_000, b"431"),
     ],
@@ -74,6 +73,28 @@ def test_an_oversized_request_is_refused_before_its_end(
     with http.connect() as connection:
         connection.sendall(sent)
         assert connection.recv(12) == b"HTTP/1.1 " + status
+
+
+@pytest.mark.parametrize(
+    ("sent", "status"),
+    [
+        (b"HEAD /v1/kv/a#b HTTP/1.1\r\nHost: localhost\r\n\r\n", b"400"),
+        (b"HEAD /v1/kv/a HTTP/1.1\r\n\r\n", b"400"),
+        (b"HEAD /v1/kv/a HTTP/1.0\r\n\r\n", b"200"),
+        (b"PUT /v1/kv/a HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n2", b"204"),
+        (head("HEAD /v1/kv/a", 'If-None-Match: , "x",, "y",', "Connection: close"), b"200"),
+        (head("HEAD /v1/kv/a", "If-Match: ,", "Connection: close"), b"400"),
+    ],
+    ids=["refused HEAD", "no Host", "no Host in 1.0", "Expect in 1.0", "empty ETags", "no ETag"],
+)
+def test_unusual_requests_get_the_responses_of_the_rfcs(
+    http: Http, kv: Client, sent: bytes, status: bytes
+) -> None:
+    kv.put("a", "1")
+    with http.connect() as connection:
+        connection.sendall(sent)
+        headers, _, body = read_to_end(connection).partition(b"\r\n\r\n")
+    assert (headers[:12], body) == (b"HTTP/1.1 " + status, b"")
 
 
 def test_a_full_gateway_refuses_watches_and_drops_silent_connections(node: LocalCluster) -> None:
@@ -131,20 +152,14 @@ def test_stalled_downloads_make_way_and_can_still_finish(gateway: Gateway, kv: C
         assert all(each.read() == body for each, body in zip(responses, cycle(bodies)))
 
 
-def test_a_download_never_mixes_two_values(gateway: Gateway, kv: Client) -> None:
-    def rest(response: HTTPResponse) -> bytes | None:
-        with suppress(IncompleteRead, ConnectionError):
-            return response.read()
-        return None
-
-    kv.put("a", LARGE)
-    kept = (LARGE_BODIES_BYTES_MAX + SET_ASIDE_BYTES_MAX) // MIB
+def test_a_download_ends_with_the_value_that_it_began_with(gateway: Gateway, kv: Client) -> None:
+    in_memory = (LARGE_BODIES_BYTES_MAX + SET_ASIDE_BYTES_MAX) // MIB
+    values = {f"large/{number}": random.randbytes(MIB) for number in range(in_memory + 4)}
+    kv.put_many(values)
     with ExitStack() as stack:
-        begun = [stack.enter_context(gateway.http.open("GET", "/v1/kv/a")) for _ in range(kept + 1)]
-        kv.put("a", b"y" * MIB)
-        bodies = [*map(rest, begun)]
-    assert set(bodies) == {LARGE, None}
-    assert bodies.count(LARGE) > SET_ASIDE_BYTES_MAX // MIB
+        begun = [stack.enter_context(gateway.http.open("GET", f"/v1/kv/{key}")) for key in values]
+        kv.put_many(dict.fromkeys(values, "new"))
+        assert all(each.read() == old for each, old in zip(begun, values.values(), strict=True))
 
 
 def test_stalled_watches_make_way_and_miss_no_change(gateway: Gateway, kv: Client) -> None:

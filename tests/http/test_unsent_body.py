@@ -1,0 +1,28 @@
+"""The body of a slow download moves to a file only if there is room, and stays whole."""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from starlette.responses import Response
+
+from kvstore.http.capacity import Quota
+from kvstore.http.unsent_body import UnsentBody
+
+
+@pytest.mark.parametrize(
+    ("used", "folder", "is_moved"), [(0, ".", True), (91, ".", False), (0, "missing", False)]
+)
+async def test_a_body_stays_whole_and_gives_its_room_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, used: int, folder: str, is_moved: bool
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / folder))
+    files = Quota(100, "files", 0)
+    files.try_acquire(used)
+    with closing(UnsentBody(Response(b"abcdef"))) as body:
+        assert await body.move_to_file(files, 10) == is_moved
+        assert (await body.read(4, 4), files.used) == (b"ef", used + 10 * is_moved)
+    assert files.used == used
