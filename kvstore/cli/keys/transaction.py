@@ -60,8 +60,7 @@ def add_txn(parser: Parser) -> None:
     Quote each condition and each operation as one word. Prints the branch that was done, and a line
     for each of its operations: revision, sum, length, yes or no, or the value. The exit code is 1
     if a condition does not hold, with or without --else. It is fastest if all keys have the same
-    hash tag, the part in braces. Otherwise the line of a put is empty, as its revision is not known
-    yet.
+    hash tag, the part in braces. Otherwise a put prints "done", as its revision is not known yet.
 
     conditions:
       exists KEY                      absent KEY
@@ -185,26 +184,29 @@ def _print_results(
         write_json({"succeeded": branch == "then", "results": results, **receipts.as_json()})
     elif options.output is Output.TABLE:
         rows = [
-            (command_name(type(each)), _key_of(each), _as_bytes(result)) for each, result in pairs
+            (command_name(type(each)), _key_of(each), _as_bytes(each, result))
+            for each, result in pairs
         ]
         write_table(("operation", "key", "result"), rows, branch)
     else:
         write_line(branch)
-        for _, result in pairs:
-            write(_as_bytes(result) + b"\n")
+        for operation, result in pairs:
+            write(_as_bytes(operation, result) + b"\n")
 
 
 def _key_of(operation: Operation) -> bytes:
     return operation.key if isinstance(operation.key, bytes) else operation.key.encode()
 
 
-def _as_bytes(result: OperationResult) -> bytes:
+def _as_bytes(operation: Operation, result: OperationResult) -> bytes:
     """Formats a result as text; empty for a missing key."""
     if isinstance(result, bool):
         return b"yes" if result else b"no"
     if isinstance(result, Record):
         return result.value
-    return b"" if result is None else b"%d" % result
+    if result is None:
+        return b"" if isinstance(operation, Get) else b"done"
+    return b"%d" % result
 
 
 def _as_json(operation: Operation, result: OperationResult) -> dict[str, object]:

@@ -34,6 +34,11 @@ def test_the_condition_selects_the_then_or_else_branch(
     assert background.cluster.data == {b"{7}/lock": b"it is me"}
 
 
+def test_a_put_without_a_known_revision_prints_done(kvstore: Command) -> None:
+    puts = [word for number in range(8) for word in ("--then", f"put key/{number} 1")]
+    assert kvstore("txn", *puts, "--then", "get none").out == b"then\n" + b"done\n" * 8 + b"\n"
+
+
 def test_every_operation_prints_its_result(kvstore: Command) -> None:
     operations = (
         *("put {a} 5", "increment {a} --by -7 --initial 1", "append {a} 0", "get {a}"),
