@@ -47,7 +47,7 @@ def restore_command(args: Namespace, past: Past, at_ms: int, prefix: bytes) -> s
 def undo_command(args: Namespace, since_ms: int) -> str:
     """Returns the typed undo, but for the changes from `since_ms` up to the present."""
     options = f" --since '{format_time(since_ms)}'"
-    for name in ("skip_changed", "delete_expiring", "dry_run", "yes"):
+    for name in ("skip_changed", "in_batches", "delete_expiring", "dry_run", "yes"):
         options += f" --{name.replace('_', '-')}" * getattr(args, name)
     if args.backup:
         options += f" --backup {shlex.quote(args.backup)}"

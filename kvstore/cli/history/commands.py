@@ -53,6 +53,9 @@ def add_undo(parser: Parser) -> None:
     is deleted only with --delete-expiring. A TTL that may have been renewed stays. If any other key
     to undo was written again later, nothing is changed, and the exit code is 6.
 
+    Beside an application that keeps writing the keys, a large undo may never commit. Then give
+    --skip-changed --in-batches. Readers see a half-undone state while such an undo runs.
+
     The plan warns if it may undo writes from outside the given times, and if changes come just
     before or after them.
 
@@ -73,6 +76,8 @@ def add_undo(parser: Parser) -> None:
     parser.option("--until TIME", "When the mistake ended. [default: now]", _end_time)
     text = "Leave keys that were written again later. This can undo a part of a transaction."
     parser.switch("--skip-changed", text)
+    text = "Commit a few hundred keys at a time, which is not atomic. Needs --skip-changed."
+    parser.switch("--in-batches", text)
     parser.switch("--delete-expiring", "Also delete keys that have a TTL, even sessions in use.")
     parser.switch("--dry-run", "Only show the plan.")
     parser.switch("--yes", "Do not ask.")

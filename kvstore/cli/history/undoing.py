@@ -13,15 +13,16 @@ from kvstore.cli.exits import ExitCode
 from kvstore.cli.history import advice
 from kvstore.cli.history.source import open_past, reading, selection_of
 from kvstore.cli.options import Options
-from kvstore.cli.progress import progress, status_line
+from kvstore.cli.progress import progress, status_line, status_updates
 from kvstore.codec.text import to_json
 from kvstore.console.printing import print_message, reporting_applied_write, shortened
 from kvstore.datatools.archive.names import format_time
+from kvstore.datatools.history.nearby import Changes
 from kvstore.datatools.history.past import BrokenChain, Past
 from kvstore.datatools.history.selection import Selection
 from kvstore.datatools.history.undo import CannotUndo, Effect, Plan, Undo
 from kvstore.datatools.history.window import BeforeBackup, Edges, Window, find_edges, find_window
-from kvstore.errors import ConditionFailed, ConfigurationError, OutcomeUnknown
+from kvstore.errors import ConditionFailed, ConfigurationError, KVStoreError, OutcomeUnknown
 
 _EXAMPLES_MAX: Final = 10
 _PLAN_LINES: Final = {
@@ -44,13 +45,20 @@ def undo(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--since is missing: kvstore history shows when the keys changed")
     if args.until is not None and args.until < args.since:
         raise ConfigurationError("--until must not be before --since")
+    if args.in_batches and not args.skip_changed:
+        raise ConfigurationError(
+            "--in-batches leaves the keys that were written again, so it needs --skip-changed"
+        )
     with open_past(options, args, keys, None, always_wait=args.until is None) as source:
         past, has_stopped = source
         if has_stopped and (args.until is None or args.until > past.end_ms):
             raise _stopped_error(args, past)
-        job = Undo(past, keys, _window(args, past, keys), delete_expiring=args.delete_expiring)
+        window, changes = _window(args, past, keys)
+        job = Undo(
+            past, keys, window, delete_expiring=args.delete_expiring, in_batches=args.in_batches
+        )
         try:
-            return _carry_out(options, args, job, *_plan(options, args, past, keys, job))
+            return _carry_out(options, args, job, *_plan(options, args, past, changes, job))
         except CannotUndo as problem:
             prefix = min(keys.prefix, problem.prefix or keys.prefix, key=len)
             raise CannotUndo(
@@ -77,16 +85,17 @@ def _stopped_error(args: Namespace, past: Past) -> ConfigurationError:
     )
 
 
-def _window(args: Namespace, past: Past, keys: Selection) -> Window:
+def _window(args: Namespace, past: Past, keys: Selection) -> tuple[Window, Changes]:
     try:
-        return find_window(past, keys, args.since, args.until)
+        with reading(past):
+            return find_window(past, keys, args.since, args.until)
     except BeforeBackup:
         _print_latest_changes(args, past, keys)
         raise
 
 
 def _plan(
-    options: Options, args: Namespace, past: Past, keys: Selection, job: Undo
+    options: Options, args: Namespace, past: Past, changes: Changes, job: Undo
 ) -> tuple[Plan, int | None]:
     """Works out the plan, and prints it.
 
@@ -94,13 +103,13 @@ def _plan(
     """
     with reading(past):
         job.load()
-        edges = find_edges(past, keys, job.window, args.since, args.until, job.old_records)
+    edges = find_edges(past, changes, job.window, args.since, args.until, job.old_records)
     with progress(None, label="comparing", unit="keys") as advance:
         plan = options.run_transfer(lambda client: job.plan(client, partial(advance, 0)))
     _print_plan(args, job, plan)
     if not any(plan[each] for each in plan if each is not Effect.RENEWED):
         print_message(f"no key differs between these times{advice.selection_hint(args)}")
-        _print_latest_changes(args, past, keys)
+        _print_latest_changes(args, past, selection_of(args))
     for line in _warnings(args, job, plan, edges):
         print_message(line)
     return plan, edges.doubtful_ms
@@ -189,7 +198,7 @@ def _carry_out(
         if not (args.yes or _is_confirmed()):
             print_message("nothing was changed")
             return ExitCode.NO
-        done = _commit(options, args, job, plan)
+        done = (_commit_in_batches if args.in_batches else _commit)(options, args, job, plan)
     counts = {effect.value: len(steps) for effect, steps in done.items()}
     skipped = [step.key for step in done[Effect.CONFLICT]]
     with reporting_applied_write():
@@ -226,12 +235,36 @@ def _commit(options: Options, args: Namespace, job: Undo, plan: Plan) -> Plan:
                 partial(job.commit, plan=plan, skip_changed=args.skip_changed)
             )
     except (KeyboardInterrupt, OutcomeUnknown):
-        since, until = format_time(args.since), format_time(args.until or job.window.after.time_ms)
-        span = f"--since '{since}' --until '{until}'"
         print_message(
-            f"all or none of the keys are back: to make sure, repeat the undo with {span}"
+            f"all or none of the keys are back: to make sure, {_how_to_repeat(args, job)}"
         )
         raise
+
+
+def _commit_in_batches(options: Options, args: Namespace, job: Undo, plan: Plan) -> Plan:
+    written, total = 0, len(plan[Effect.RESTORE]) + len(plan[Effect.DELETE])
+
+    def advance(keys: int) -> None:
+        nonlocal written
+        written = keys
+        show(f"{written} of {total} keys are back")
+
+    try:
+        with status_updates() as show:
+            return options.run_transfer(partial(job.commit_in_batches, advance=advance))
+    except (KeyboardInterrupt, KVStoreError) as problem:
+        print_message(
+            f"at least {written} of {total} keys are back: to finish, {_how_to_repeat(args, job)}"
+        )
+        if written and isinstance(problem, KVStoreError):
+            # The other exit codes would say that nothing was changed.
+            raise OutcomeUnknown(f"the undo has stopped at a batch: {problem}") from problem
+        raise
+
+
+def _how_to_repeat(args: Namespace, job: Undo) -> str:
+    since, until = format_time(args.since), format_time(args.until or job.window.after.time_ms)
+    return f"repeat the undo with --since '{since}' --until '{until}'"
 
 
 def _print_plan(args: Namespace, job: Undo, plan: Plan) -> None:
@@ -241,6 +274,11 @@ def _print_plan(args: Namespace, job: Undo, plan: Plan) -> None:
         if plan[effect]:
             keys = _listed([step.key for step in plan[effect]])
             print_message(line.format(keys, how=_advice_for_expiring(args, job, plan)))
+    if args.in_batches and (plan[Effect.RESTORE] or plan[Effect.DELETE]):
+        print_message(
+            "warning: in batches, readers will see a half-undone state, and the application may"
+            f" build on it. If this run is interrupted, {_how_to_repeat(args, job)}"
+        )
     if not job.knows_later_writes and any(not step.revision for step in plan[Effect.RESTORE]):
         print_message(
             "warning: the backup has missed some later writes, so a key that was put and deleted"

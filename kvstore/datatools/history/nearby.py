@@ -1,19 +1,19 @@
-"""Looks at the marks around the ends of an undo's window. Everything here blocks.
+"""Finds the changes around the ends of an undo's window, in one walk. Everything here blocks.
 
-Changes just outside the window may belong to the mistake. Renewals of TTLs and expiries are no
-changes, but an increment has rows for them too. So each row is compared with the key's previous
-record.
+Changes just outside the window may belong to the mistake. An increment also has rows that are no
+changes: for renewals, for expiries, and for keys that were written just after its mark. So the walk
+goes backwards, and a row waits for the key's previous record, unless its revision settles that.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Sequence
 from dataclasses import replace
-from itertools import takewhile
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.backup.increment_file import StoredMark
 from kvstore.codec.record import Record, decode_record
+from kvstore.codec.routing import partition_for
 from kvstore.codec.steps import LARGE_KEYS_MAX
 from kvstore.datatools.archive.names import Increment
 from kvstore.datatools.history.differences import has_expired, is_change
@@ -25,129 +25,130 @@ PAUSE_MS_MIN: Final = 10_000
 """Changes that follow each other more closely may come from one job."""
 _FOLLOWED_MARKS_MAX: Final = 3600
 
-Counts = Callable[[bytes, Record | None], bool]
-"""Decides whether a change of a key to a record is of interest."""
+_INTERNAL: Final = Record(b"", 0, 0, 0)
+"""Stands for the record of a key that holds no data, such as a lock."""
+
+Changes = dict[Increment, dict[bytes, Record | None]]
+"""For each mark, up to LARGE_KEYS_MAX of the changed keys, with their records (`shortened`)."""
 
 
-def written_keys(
-    past: Past, selection: Selection, first: int, last: int, wanted: Container[bytes]
-) -> set[bytes]:
-    """Returns the `wanted` keys that have rows in the increments from `first` to `last`."""
-    layers = _layers_between(past, selection, first - 1, last)
-    return {key for layer in layers for key, _data in layer.rows if key in wanted}
+class DecodedLayer(NamedTuple):
+    """A layer whose records are decoded and `shortened`."""
+
+    increment: Increment | None
+    rows: list[tuple[bytes, Record | None]]
+    mark: StoredMark
 
 
-def last_change(
-    past: Past, selection: Selection, after_ms: int, last: Increment, counts: Counts
-) -> int | None:
-    """Returns the time of the last change after `after_ms`, up to the mark `last`, or None."""
-    if last.time_ms <= after_ms:
-        return None
-    earlier = past.around(after_ms)[0]
-    start = max(past.timeline.bases[0].mark, earlier.number if earlier else 0)
-    layers = _layers_between(past, selection, start, last.number)
-    changed = _changed_marks(past, start, layers, counts)
-    return max(filter(changed.get, changed), default=None)
-
-
-def following_changes(
-    past: Past,
-    selection: Selection,
-    after: Increment,
-    doubtful: Increment | None,
-    old_records: Mapping[bytes, Record | None],
-) -> tuple[int | None, bool]:
-    """Returns the time until which the keys went on changing right after the mark `after`, or None.
-    Also returns whether the mark `doubtful`, which counts however late it is, may have changes.
-
-    A return to `old_records` does not count: it may be an earlier run of the undo, and undoing that
-    would repeat the mistake.
-    """
-
-    def counts(key: bytes, record: Record | None) -> bool:
-        return key not in old_records or is_change(old_records[key], record)
-
-    def follows(time_ms: int, previous_ms: int) -> bool:
-        return time_ms <= previous_ms + PAUSE_MS_MIN or time_ms == doubtful_ms
-
-    def layers_until_a_pause() -> Iterator[Layer]:
-        row_ms = after.time_ms
-        for layer in _layers_between(
-            past, selection, after.number, after.number + _FOLLOWED_MARKS_MAX
-        ):
-            if not follows(layer.mark.time_ms, row_ms):
-                return
-            row_ms = layer.mark.time_ms if layer.rows else row_ms
-            yield layer
-
-    doubtful_ms, end_ms = doubtful.time_ms if doubtful else None, None
-    changed = _changed_marks(past, after.number, layers_until_a_pause(), counts)
-    for time_ms in filter(changed.get, changed):
-        if not follows(time_ms, end_ms or after.time_ms):
-            break
-        end_ms = time_ms
-    return end_ms, doubtful_ms is not None and changed.get(doubtful_ms, True)
-
-
-def _layers_between(past: Past, selection: Selection, start: int, last: int) -> Iterator[Layer]:
-    """Yields the intact increments after the mark `start`, up to `last`."""
-    layers = filter(None, past.layers_after(selection, start) if start < last else ())
-    return takewhile(lambda each: bool(each.increment and each.increment.number <= last), layers)
-
-
-def _changed_marks(
-    past: Past, start: int, layers: Iterable[Layer], counts: Counts
-) -> dict[int, bool]:
-    """Returns, by time, whether each of `layers` has a change. They follow the mark `start`.
-
-    A row counts as a change if its key's previous record is unknown, or there are too many keys.
-    """
-    changed: dict[int, bool] = {}
-    latest: dict[bytes, Record | None] = {}
-    first_rows: dict[bytes, tuple[Record | None, StoredMark]] = {}
-    for _increment, rows, mark in layers:
-        changed.setdefault(mark.time_ms, False)
-        for key, data in rows:
-            record = decode_record(data) if data else None
-            if is_internal(key, record):
-                continue
-            is_wanted, record = counts(key, record), _with_short_value(record)
-            if key in latest:
-                changed[mark.time_ms] |= is_wanted and _differs(key, latest[key], record, mark)
-            elif len(latest) == LARGE_KEYS_MAX:
-                changed[mark.time_ms] |= is_wanted
-                continue
-            elif is_wanted:
-                first_rows[key] = record, mark
-            latest[key] = record
-    undecided = {key: row for key, row in first_rows.items() if not changed[row[1].time_ms]}
-    try:
-        for key, old in _records_at(past, start, list(undecided)):
-            record, mark = undecided.pop(key)
-            if not is_internal(key, old):
-                changed[mark.time_ms] |= _differs(key, _with_short_value(old), record, mark)
-    except BrokenChain:
-        changed.update((mark.time_ms, True) for _record, mark in undecided.values())
-    return changed
-
-
-def _records_at(past: Past, mark: int, keys: list[bytes]) -> Iterator[tuple[bytes, Record | None]]:
-    """Yields each of `keys` with its last record up to `mark`. Raises BrokenChain."""
-    unknown = set(keys)
-    for layer in past.layers(Selection.of_keys(keys), mark, mark) if keys else ():
-        for key, data in layer.rows:
-            if key in unknown:
-                unknown.remove(key)
-                yield key, decode_record(data) if data else None
-        if not unknown:
-            break
-    yield from ((key, None) for key in unknown)
-
-
-def _differs(key: bytes, old: Record | None, new: Record | None, mark: StoredMark) -> bool:
-    return is_change(old, new) and not (new is None and has_expired(old, clock_of(key, mark)))
-
-
-def _with_short_value(record: Record | None) -> Record | None:
+def shortened(record: Record | None) -> Record | None:
     """Replaces the value by its hash, to save memory."""
     return record and replace(record, value=b"%d" % hash(record.value))
+
+
+def changes_at(
+    past: Past, selection: Selection, numbers: set[int], following: Sequence[DecodedLayer]
+) -> Changes:
+    """Returns the changes at the marks `numbers`, and at the marks that `following` has read,
+    which come right after the last of these."""
+    walk = _Walk()
+    for layer in reversed(following):
+        walk.take(layer, is_wanted=True)
+    wanted = {each for each in numbers if each > past.timeline.bases[0].mark}
+    top = max(numbers)
+    while wanted or walk.waiting:
+        top = walk.read(past, selection, top if walk.waiting else max(wanted), wanted)
+        wanted = {each for each in wanted if each <= top}
+    return walk.changes
+
+
+def read_following(
+    past: Past, selection: Selection, last: Increment, known_ms: int
+) -> list[DecodedLayer]:
+    """Reads the marks after `last`: up to the first from `known_ms` on, and then until a pause."""
+    found: list[DecodedLayer] = []
+    rows, row_ms, newest = 0, known_ms, last
+    for layer in filter(None, past.layers_after(selection, last.number)):
+        if layer.increment and layer.increment != newest:
+            is_pause = newest.time_ms >= known_ms and layer.mark.time_ms > row_ms + PAUSE_MS_MIN
+            if is_pause or (newest := layer.increment).number > last.number + _FOLLOWED_MARKS_MAX:
+                break
+        if (rows := rows + len(layer.rows)) > LARGE_KEYS_MAX:
+            break
+        row_ms = max(row_ms, layer.mark.time_ms) if layer.rows else row_ms
+        found.append(_decoded(layer))
+    return found
+
+
+class _Walk:
+    """Takes layers from the newest to the oldest, and collects their changes."""
+
+    def __init__(self) -> None:
+        self.changes: Changes = {}
+        self.waiting: dict[bytes, tuple[Increment, Record | None, StoredMark]] = {}
+        """The rows that wait for the previous record of their key."""
+        self._increment: Increment | None = None
+        self._fresh: list[bytes] = []
+        """The keys of `_increment` that have begun to wait."""
+
+    def read(self, past: Past, selection: Selection, top: int, wanted: set[int]) -> int:
+        """Reads from the mark `top` down, for as long as that is of use. Returns the number of the
+        first mark that is left."""
+        try:
+            for layer in past.layers(selection, top, min(wanted, default=top + 1) - 1):
+                number = layer.increment.number if layer.increment else 0
+                if number not in wanted:
+                    layer.rows[:] = [row for row in layer.rows if row[0] in self.waiting]
+                self.take(_decoded(layer), is_wanted=number in wanted)
+                if not (self.waiting or number in wanted):
+                    return number
+        except BrokenChain as broken:  # in doubt, a row is a change
+            for key in list(self.waiting):
+                self._count(key)
+            return min(top, broken.number) - 1
+        for key in list(self.waiting):
+            self._compare(key, None)
+        return 0
+
+    def take(self, layer: DecodedLayer, *, is_wanted: bool) -> None:
+        """Decides the rows that wait for `layer`. If `is_wanted`, its own rows wait next."""
+        increment, rows, mark = layer
+        if increment != self._increment:
+            for key in self._fresh:
+                if key in self.waiting and _is_written_after(key, self.waiting[key][1], mark):
+                    self._count(key)
+            self._increment, self._fresh = increment, []
+        for key, record in rows:
+            if key in self.waiting:
+                self._compare(key, record)
+        if increment and is_wanted:
+            self.changes.setdefault(increment, {})
+            for key, record in rows[: LARGE_KEYS_MAX - len(self._fresh)]:
+                if record is not _INTERNAL:
+                    self.waiting[key] = increment, record, mark
+                    self._fresh.append(key)
+
+    def _compare(self, key: bytes, old: Record | None) -> None:
+        _increment, new, mark = self.waiting[key]
+        is_expiry = new is None and has_expired(old, clock_of(key, mark))
+        if old is _INTERNAL or is_expiry or not is_change(old, new):
+            del self.waiting[key]
+        else:
+            self._count(key)
+
+    def _count(self, key: bytes) -> None:
+        increment, record, _mark = self.waiting.pop(key)
+        self.changes[increment][key] = record
+
+
+def _decoded(layer: Layer) -> DecodedLayer:
+    records = ((key, decode_record(data) if data else None) for key, data in layer.rows)
+    rows = [(key, _INTERNAL if is_internal(key, new) else shortened(new)) for key, new in records]
+    return DecodedLayer(layer.increment, rows, layer.mark)
+
+
+def _is_written_after(key: bytes, record: Record | None, mark: StoredMark) -> bool:
+    """Returns whether `record` proves a write after `mark` that is no renewal."""
+    if record is None:
+        return False
+    revision = record.create_revision if record.expiry_ms else record.mod_revision
+    return revision > mark.revisions[partition_for(key, len(mark.revisions))]

@@ -1,7 +1,8 @@
 """Takes back the changes between two marks of a continuous backup, and keeps later writes.
 
 An undo compares three states of each key: before the mistake, after it, and now. It then commits
-one ordinary transaction, on the condition that the keys are still as it saw them.
+one ordinary transaction, on the condition that the keys are still as it saw them. Beside busy
+writers, it can instead do so for one batch of keys at a time.
 
 In doubt, an undo leaves a key as it is, and says so. A key with a TTL may be a session that is in
 use, so the undo neither deletes it unasked nor takes its renewal back.
@@ -13,7 +14,7 @@ old value may be half of a transfer, whose other half would stay.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from enum import StrEnum, unique
@@ -39,6 +40,7 @@ from kvstore.datatools.history.special_keys import database_of, has_pages, is_in
 from kvstore.datatools.history.window import Window
 
 _KEYS_AT_ONCE: Final = 256
+_BATCH_BYTES_MAX: Final = 1 << 20
 _ATTEMPTS_MAX: Final = 5
 
 
@@ -58,7 +60,7 @@ class Effect(StrEnum):
     RESTORE = "restored"
     DELETE = "deleted"
     DONE = "unchanged"
-    """Nothing: the key would have expired by now, or all keys are back already."""
+    """Nothing: the key would have expired by now, or an earlier run may have put it back."""
     CONFLICT = "changed_later"
     """Nothing: the key was written again after the mistake."""
     EXPIRING = "left_to_expire"
@@ -82,15 +84,23 @@ class Undo:
     """The undo of the changes in one window. Call `load`, `plan`, and then `commit`."""
 
     def __init__(
-        self, past: Past, selection: Selection, window: Window, *, delete_expiring: bool = False
+        self,
+        past: Past,
+        selection: Selection,
+        window: Window,
+        *,
+        delete_expiring: bool = False,
+        in_batches: bool = False,
     ) -> None:
-        """With `delete_expiring`, keys are deleted even if they have a TTL."""
+        """With `delete_expiring`, keys are deleted even if they have a TTL. With `in_batches`, call
+        `commit_in_batches` instead of `commit`."""
         self.window = window
         self.has_later_writes = False
         """Whether any key was written after the window, even one that is no conflict."""
         self._past = past
         self._selection = selection
         self._delete_expiring = delete_expiring
+        self._in_batches = in_batches
         self._first_mark, self._last_mark = map(past.mark_of, window)
         self._newest_mark = newest = read_mark(past.timeline.store, past.newest) or self._last_mark
         age_ms = max(0, time.time_ns() // 1_000_000 - newest.time_ms)
@@ -133,7 +143,7 @@ class Undo:
         if cluster.recovery_index != self._first_mark.recovery:
             raise CannotUndo("the cluster has been recovered since then")
         await self._later.read_cluster(client)
-        return await self._compare(client, advance)
+        return await self._compare(client, self._mistakes, self._new_plan(), advance)
 
     async def commit(self, client: AsyncClient, plan: Plan, *, skip_changed: bool) -> Plan:
         """Carries out `plan` in one transaction, and returns what was done.
@@ -145,7 +155,7 @@ class Undo:
             has_new_writes = await self._later.read_cluster(client)
             has_lapsed = not all(self._alive(key, old) for key, old, _ in plan[Effect.RESTORE])
             if has_new_writes or has_lapsed or attempt:
-                plan = await self._compare(client)
+                plan = await self._compare(client, self._mistakes, self._new_plan())
             if plan[Effect.CONFLICT] and not skip_changed:
                 break
             if not (steps := plan[Effect.RESTORE] + plan[Effect.DELETE]):
@@ -157,9 +167,37 @@ class Undo:
             except InvalidArgument as problem:
                 raise CannotUndo(str(problem)) from problem
         raise ConditionFailed(
-            "keys were written again during the undo, so nothing was changed: run it again, and"
-            " stop their writers if this repeats"
+            "keys were written again during the undo, so nothing was changed. Stop their writers"
+            " and run it again, or give --skip-changed --in-batches, which is not atomic"
         )
+
+    async def commit_in_batches(self, client: AsyncClient, advance: Callable[[int], None]) -> Plan:
+        """Takes back the keys that were not written again, in many small transactions.
+
+        Returns what was done. After each batch, `advance` gets the number of keys written so far.
+        """
+        done = self._new_plan()
+        for batch in _batches(self._mistakes):
+            for effect, steps in (await self._commit_batch(client, batch)).items():
+                done[effect] += steps
+            advance(len(done[Effect.RESTORE]) + len(done[Effect.DELETE]))
+        return done
+
+    async def _commit_batch(self, client: AsyncClient, batch: Sequence[Difference]) -> Plan:
+        # A write that fails an attempt takes its key out of the next ones.
+        for _ in range(len(batch) + _ATTEMPTS_MAX):
+            await self._later.read_cluster(client)
+            plan = await self._compare(client, batch, {effect: [] for effect in Effect})
+            with suppress(ConditionFailed):
+                if steps := plan[Effect.RESTORE] + plan[Effect.DELETE]:
+                    await client.run(partial(self._write, steps))
+                return plan
+        raise ConditionFailed("keys keep changing during the undo: stop their writers")
+
+    def _new_plan(self) -> Plan:
+        return {
+            effect: list(self._renewed) if effect is Effect.RENEWED else [] for effect in Effect
+        }
 
     def _add_mistake(
         self, key: bytes, before: Record | None, after: Record | None, total_bytes: int
@@ -173,26 +211,31 @@ class Undo:
         if len(self._mistakes) == LARGE_KEYS_MAX or total_bytes > LARGE_BYTES_MAX:
             raise CannotUndo(
                 f"the changes exceed the {LARGE_KEYS_MAX:,} keys or {LARGE_BYTES_MAX >> 20}"
-                " MiB of one transaction: undo longer prefixes, one at a time"
+                " MiB of one undo: undo longer prefixes, one at a time"
             )
         after = after and replace(after, value=b"")
         self._mistakes.append(Difference(key, before, after))
         self._later.track(key, after)
 
     async def _compare(
-        self, client: AsyncClient, advance: Callable[[int], None] = lambda _keys: None
+        self,
+        client: AsyncClient,
+        mistakes: Sequence[Difference],
+        plan: Plan,
+        advance: Callable[[int], None] = lambda _keys: None,
     ) -> Plan:
-        plan: Plan = {effect: [] for effect in Effect}
-        plan[Effect.RENEWED] += self._renewed
+        """Adds a step for each of `mistakes` to `plan`, and returns it."""
         is_all_back = True
-        for start in range(0, len(self._mistakes), _KEYS_AT_ONCE):
-            batch = self._mistakes[start : start + _KEYS_AT_ONCE]
+        for start in range(0, len(mistakes), _KEYS_AT_ONCE):
+            batch = mistakes[start : start + _KEYS_AT_ONCE]
             records = await client.get_many_records([each.key for each in batch])
             for key, before, after in batch:
                 now = records.get(key)
                 effect = self._effect(key, before, after, now)
                 is_back = not (is_change(before, now) and is_change(self._alive(key, before), now))
                 is_all_back &= is_back or effect is Effect.EXPIRING
+                if self._in_batches and is_back and effect is Effect.CONFLICT:
+                    effect = Effect.DONE
                 self.has_later_writes |= self._was_written_again(key, after, now)
                 old = before if effect is Effect.RESTORE else None
                 step = Step(key, old, now.mod_revision if now else 0)
@@ -240,6 +283,15 @@ class Undo:
     def _alive(self, key: bytes, record: Record | None) -> Record | None:
         """Returns `record`, or None if its TTL has ended by now."""
         return None if has_expired(record, self._clock_ms(key)) else record
+
+
+def _batches(mistakes: Sequence[Difference]) -> Iterator[Sequence[Difference]]:
+    start = size = 0
+    for end, (_key, before, _after) in enumerate(mistakes, 1):
+        size += len(before.value) if before else 0
+        if end in (start + _KEYS_AT_ONCE, len(mistakes)) or size >= _BATCH_BYTES_MAX:
+            yield mistakes[start:end]
+            start, size = end, 0
 
 
 def _is_ignored(key: bytes, before: Record | None, after: Record | None, mark: StoredMark) -> bool:

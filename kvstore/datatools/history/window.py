@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from kvstore.codec.record import Record
 from kvstore.datatools.archive.names import Increment, format_time
 from kvstore.datatools.archive.timeline import Gap, Period
+from kvstore.datatools.history.differences import is_change
 from kvstore.datatools.history.nearby import (
     PAUSE_MS_MIN,
-    following_changes,
-    last_change,
-    written_keys,
+    Changes,
+    changes_at,
+    read_following,
+    shortened,
 )
 from kvstore.datatools.history.past import Past
 from kvstore.datatools.history.selection import Selection
@@ -23,6 +25,10 @@ _MARK_LAG_MS: Final = 50
 _NEXT_MARK_MS_MAX: Final = 1500
 """At the default interval, a write has its mark within this time. An idle cluster gets no marks, so
 a later one may hold nothing but good writes, even of the next day."""
+_WRITE_AGE_MS_MAX: Final = 10_000
+"""At the default interval, a backup records a gap if a mark may have older writes than this."""
+_EARLY_MARKS: Final = 2
+"""How many marks of a window may have writes from before its start."""
 
 
 class BeforeBackup(ConfigurationError):
@@ -50,37 +56,73 @@ class Edges(NamedTuple):
     """The end of the changes that follow the window, which may be a part of the mistake."""
 
 
-def find_window(past: Past, selection: Selection, since_ms: int, until_ms: int | None) -> Window:
-    """Returns the window that covers the writes between two times, or up to the newest mark.
+def find_window(
+    past: Past, selection: Selection, since_ms: int, until_ms: int | None
+) -> tuple[Window, Changes]:
+    """Returns the window that covers the writes between two times, or up to the newest mark, and
+    the changes around its ends.
 
     Raises ConfigurationError, with a time that works, if the backup does not cover one of them.
     """
     before = _mark_before(past, since_ms, until_ms)
     after = past.newest if until_ms is None else _mark_up_to(past, until_ms)
+    early = min(before.number + _EARLY_MARKS, after.number)
+    numbers, following = _numbers_between(past, since_ms - PAUSE_MS_MIN, early), []
+    if until_ms is not None:
+        numbers |= _numbers_between(past, until_ms - _NEXT_MARK_MS_MAX, after.number)
+        following = read_following(past, selection, after, until_ms + _NEXT_MARK_MS_MAX)
+    changes = changes_at(past, selection, numbers, following)
     if until_ms is not None and until_ms != after.time_ms:  # a time that `history` prints is exact
-        after = _widened(past, selection, after, since_ms, until_ms)
-    return Window(before, max(before, after, key=lambda each: each.number))
+        after = _widened(past, changes, after, since_ms, until_ms)
+    return Window(before, max(before, after, key=lambda each: each.number)), changes
 
 
 def find_edges(
     past: Past,
-    selection: Selection,
+    changes: Changes,
     window: Window,
     since_ms: int,
     until_ms: int | None,
     old_records: Mapping[bytes, Record | None],
 ) -> Edges:
     """Looks at both ends of `window`. `old_records` are the keys that its undo takes back."""
-    early = _keys_before_since(past, selection, window, since_ms, old_records)
-    recent_ms = since_ms - PAUSE_MS_MIN
-    preceding_ms = last_change(past, selection, recent_ms, window.before, lambda _key, _new: True)
+    changed = [each for each in changes if changes[each]]
+    earlier = [each.time_ms for each in changed if each.number <= window.before.number]
+    preceding_ms = max((at for at in earlier if at > since_ms - PAUSE_MS_MIN), default=None)
+    early = _keys_before_since(past, changes, window, since_ms)
     if until_ms is None:
         return Edges(preceding_ms, early, set(), None, None)
-    late = _keys_after_until(past, selection, window, until_ms, old_records)
+    late = [e for e in changed if e.time_ms > until_ms and e.number <= window.after.number]
+    following = sorted(
+        each.time_ms
+        for each in changed
+        if each.number > window.after.number and not _is_return(changes[each], old_records)
+    )
     doubtful = _doubtful_mark(past, window, until_ms)
-    end_ms, has_doubt = following_changes(past, selection, window.after, doubtful, old_records)
-    doubtful_ms = doubtful.time_ms if doubtful and has_doubt else None
-    return Edges(preceding_ms, early, late, doubtful_ms, end_ms)
+    has_doubt = doubtful and (doubtful not in changes or doubtful.time_ms in following)
+    doubtful_ms, end_ms = doubtful.time_ms if doubtful and has_doubt else None, None
+    for time_ms in following:
+        if time_ms == doubtful_ms or time_ms <= (end_ms or window.after.time_ms) + PAUSE_MS_MIN:
+            end_ms = time_ms
+    late_keys = {key for each in late for key in changes[each]}
+    return Edges(preceding_ms, early, late_keys, doubtful_ms, end_ms)
+
+
+def _numbers_between(past: Past, after_ms: int, last: int) -> set[int]:
+    """Returns the number `last`, and those of the earlier marks after the time `after_ms`."""
+    start = past.around(after_ms)[0]
+    return {last, *range(start.number + 1 if start else past.timeline.bases[0].mark, last)}
+
+
+def _is_return(
+    records: Mapping[bytes, Record | None], old_records: Mapping[bytes, Record | None]
+) -> bool:
+    """Returns whether all keys have returned to `old_records`. That may be an earlier run of the
+    undo, and undoing that would repeat the mistake."""
+    return all(
+        key in old_records and not is_change(shortened(old_records[key]), record)
+        for key, record in records.items()
+    )
 
 
 def _doubtful_mark(past: Past, window: Window, until_ms: int) -> Increment | None:
@@ -96,25 +138,19 @@ def _doubtful_mark(past: Past, window: Window, until_ms: int) -> Increment | Non
     return None if following is None or following.interruption else following
 
 
-def _keys_before_since(
-    past: Past, selection: Selection, window: Window, since_ms: int, wanted: Container[bytes]
-) -> set[bytes]:
-    """Returns the `wanted` keys whose writes in `window` may be from before `since_ms`."""
+def _keys_before_since(past: Past, changes: Changes, window: Window, since_ms: int) -> set[bytes]:
+    """Returns the keys whose writes in `window` may be from before `since_ms`."""
     first = next(past.increments_after(window.before.number), None)
-    if first is None or not window.before.time_ms + 1 < since_ms < first.time_ms:
+    if first is None:
+        return set()
+    if (
+        not max(window.before.time_ms + 1, first.time_ms - _WRITE_AGE_MS_MAX)
+        < since_ms
+        < first.time_ms
+    ):
         return set()
     last = min(first.number + (first.time_ms < since_ms + _MARK_LAG_MS), window.after.number)
-    return written_keys(past, selection, first.number, last, wanted)
-
-
-def _keys_after_until(
-    past: Past, selection: Selection, window: Window, until_ms: int, wanted: Container[bytes]
-) -> set[bytes]:
-    """Returns the `wanted` keys whose writes in `window` may be from after `until_ms`."""
-    if window.after.time_ms <= until_ms:
-        return set()
-    first = past.increment_at(until_ms).number + 1
-    return written_keys(past, selection, first, window.after.number, wanted)
+    return {key for e in changes if first.number <= e.number <= last for key in changes[e]}
 
 
 def _mark_before(past: Past, since_ms: int, until_ms: int | None) -> Increment:
@@ -154,7 +190,7 @@ def _mark_up_to(past: Past, until_ms: int) -> Increment:
 
 
 def _widened(
-    past: Past, selection: Selection, last: Increment, since_ms: int, until_ms: int
+    past: Past, changes: Changes, last: Increment, since_ms: int, until_ms: int
 ) -> Increment:
     """Returns the mark that has the last writes before `until_ms`, if the mistake had just begun or
     the keys were still changing. Otherwise returns `last`, the mark before that time.
@@ -168,12 +204,10 @@ def _widened(
         if not (is_next and is_needed and each.time_ms <= until_ms + _NEXT_MARK_MS_MAX):
             break
         found = each
-    if found is last or since_ms >= recent_ms:
-        return found
-    change_ms = last_change(
-        past, selection, recent_ms, last, lambda _key, new: not (new and new.expiry_ms)
-    )
-    return found if change_ms else last
+    recent = (each for each in changes if each.time_ms > recent_ms and each.number <= last.number)
+    records = (record for each in recent for record in changes[each].values())
+    is_running = since_ms >= recent_ms or any(not (new and new.expiry_ms) for new in records)
+    return found if is_running else last
 
 
 def _times_from(since_ms: int, until_ms: int | None) -> str:

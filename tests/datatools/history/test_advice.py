@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.datatools.archive.names import Cause, format_time
-from kvstore.datatools.history import nearby
+from kvstore.datatools.history import nearby, window
 from tests.datatools.history.model import STEP_MS, STEP_S
 
 GOOD = {b"a": b"10", b"b": b"10"}
@@ -191,7 +191,8 @@ def test_a_second_run_does_not_suggest_undoing_the_first(model, undo):
 
 
 def test_the_undo_of_the_rest_does_not_suggest_undoing_the_first_part(model, undo, monkeypatch):
-    monkeypatch.setattr(nearby, "PAUSE_MS_MIN", STEP_MS)
+    for module in (nearby, window):
+        monkeypatch.setattr(module, "PAUSE_MS_MIN", STEP_MS)
     at = model.mark()
     model.put(b"c", b"bad")
     model.mark()

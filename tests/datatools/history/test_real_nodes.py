@@ -147,6 +147,28 @@ def test_a_disturbed_undo_is_all_or_nothing_and_keeps_later_writes(
     assert kv.count(prefix=f"{prefix}later/") == later.result()
 
 
+def test_an_undo_in_batches_finishes_after_a_kill_and_keeps_later_writes(command, kv):
+    def write(number):
+        kv.put(key := keys[number * 37 % len(keys)], "later")
+        expected[key] = b"later"
+
+    keys = [b"batches/%04d" % number for number in range(3000)]
+    kv.put_many(expected := dict.fromkeys(keys, b"good"))
+    history(command, keys[-1].decode())
+    kv.run(lambda txn: [txn.put(key, "bad") for key in keys])
+    at = history(command, "--prefix=batches/", "--summary", "--limit=1")[0]["time"]
+    undo = "undo", "--prefix=batches/", "--since", at, "--until", at, "--yes"
+    undo += "--skip-changed", "--in-batches"
+    with repeating(write):
+        with subprocess.Popen([*KVSTORE, *undo]) as first:
+            block_until(
+                lambda: first.poll() is not None or b"good" in kv.get_many(keys[:9]).values()
+            )
+            first.kill()
+        assert command(*undo).code == 0
+    assert dict(kv.scan(prefix="batches/")) == expected
+
+
 def test_the_exact_times_of_a_job_take_all_of_it_back(command, kv):
     keys = [f"job/{number}" for number in range(50)]
     kv.put_many(dict.fromkeys(keys, "several\nlines"))

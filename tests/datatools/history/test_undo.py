@@ -1,9 +1,12 @@
 """What `kvstore undo` takes back, what it leaves, and what it says about that."""
 
+from collections import Counter
+
 import pytest
 
 from kvstore.client.lock_records import UNNAMED_MARK
 from kvstore.datatools.archive.names import Cause, format_time
+from kvstore.datatools.history.past import Past
 from kvstore.redis.core.layout import KeyLayout, ValueType, pack_value
 from kvstore.redis.tree.layout import page_key
 from kvstore.redis.tree.root import CollectionRoot
@@ -117,6 +120,38 @@ def test_the_times_of_a_brief_mistake_include_its_mark(model, undo):
     done = undo(at - 700, at - 600)
     assert (done.out, model.values()) == (b"undone: 2 restored\n", GOOD)
     assert "2 keys (a, b) that may be from before --since" in done.err
+
+
+def test_a_time_long_before_the_first_write_of_a_quiet_cluster_raises_no_doubt(model, undo):
+    done = undo(model.mark() - 15_000)
+    assert (done.out, "warning" in done.err) == (b"undone: 2 restored\n", False)
+
+
+@pytest.mark.parametrize("has_deletes", [False, True])
+def test_the_ends_of_the_window_cost_at_most_one_more_read_of_each_increment(
+    in_seconds, undo, monkeypatch, has_deletes
+):
+    def live(seconds):
+        for _ in range(seconds):
+            model.put(b"order/%d" % model.number, b"new")
+            if has_deletes:  # only the base shows that these keys have not expired
+                model.delete(b"old/%d" % model.number)
+            model.mark()
+        return model.time_ms + 300
+
+    def count(_past, selection, increment, *rest):
+        reads[increment.number] += 1
+        return read(_past, selection, increment, *rest)
+
+    model, reads, read = in_seconds, Counter(), Past._read_increment
+    for number in range(100):
+        model.put(b"old/%d" % number, b"1")
+    model.base()
+    since_ms, until_ms, _ = live(60), live(5), live(5)
+    monkeypatch.setattr(Past, "_read_increment", count)
+    assert undo(since_ms, until_ms, "--dry-run").code == 0
+    assert max(reads.values()) == 2
+    assert reads[20] == 1 + has_deletes
 
 
 @pytest.mark.parametrize("has_counter", [False, True])
