@@ -17,6 +17,7 @@ from kvstore.cli.progress import progress, status_line, status_updates
 from kvstore.codec.text import to_json
 from kvstore.console.printing import print_message, reporting_applied_write, shortened
 from kvstore.datatools.archive.names import format_time
+from kvstore.datatools.archive.reading import KeptFiles
 from kvstore.datatools.history.nearby import Changes
 from kvstore.datatools.history.past import BrokenChain, Past
 from kvstore.datatools.history.selection import Selection
@@ -25,6 +26,7 @@ from kvstore.datatools.history.window import BeforeBackup, Edges, Window, find_e
 from kvstore.errors import ConditionFailed, ConfigurationError, KVStoreError, OutcomeUnknown
 
 _EXAMPLES_MAX: Final = 10
+_KEPT_BYTES_MAX: Final = 64 << 20
 _PLAN_LINES: Final = {
     Effect.RESTORE: "will restore {}",
     Effect.DELETE: "will delete {}",
@@ -53,6 +55,7 @@ def undo(options: Options, args: Namespace) -> int:
         past, has_stopped = source
         if has_stopped and (args.until is None or args.until > past.end_ms):
             raise _stopped_error(args, past)
+        past.kept = KeptFiles(_KEPT_BYTES_MAX)
         window, changes = _window(args, past, keys)
         job = Undo(
             past, keys, window, delete_expiring=args.delete_expiring, in_batches=args.in_batches

@@ -83,20 +83,42 @@ def verify_increment(
         return reader
 
 
-def prefetched(store: Store, files: Iterable[F]) -> Iterator[tuple[F, bytes | None]]:
+class KeptFiles:
+    """Keeps the contents of small files in memory, so that a second walk need not fetch them."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._room = bytes_max
+        self._contents: dict[str, bytes] = {}
+
+    def read(self, store: Store, file: Base | Increment) -> bytes | None:
+        """Returns the contents of `file`, or None if the caller has to open it."""
+        data = self._contents.get(file.name)
+        if data is None and (data := _read_if_small(store, file)) and len(data) <= self._room:
+            self._contents[file.name] = data
+            self._room -= len(data)
+        return data
+
+
+def _read_if_small(store: Store, file: Base | Increment) -> bytes | None:
+    if file.size > _PREFETCH_BYTES_MAX:
+        return None
+    try:
+        with store.open(file.name) as opened:
+            return opened.read(file.size + 1)
+    except OSError:
+        return None  # the caller tries again, and reports the error
+
+
+def prefetched(
+    store: Store, files: Iterable[F], kept: KeptFiles | None = None
+) -> Iterator[tuple[F, bytes | None]]:
     """Yields `files` in order, each with its contents if they were read ahead, or else None."""
     if store.parallel_reads == 1:
-        yield from ((each, None) for each in files)
+        yield from ((each, kept.read(store, each) if kept else None) for each in files)
         return
 
     def read(file: F) -> tuple[F, bytes | None]:
-        if file.size > _PREFETCH_BYTES_MAX:
-            return file, None
-        try:
-            with store.open(file.name) as opened:
-                return file, opened.read(file.size + 1)
-        except OSError:
-            return file, None  # the caller tries again, and reports the error
+        return file, (kept.read if kept else _read_if_small)(store, file)
 
     pending: deque[Future[tuple[F, bytes | None]]] = deque()
     with ThreadPoolExecutor(store.parallel_reads) as pool:

@@ -15,7 +15,13 @@ from kvstore.backup.increment_file import KeyChange, StoredMark
 from kvstore.codec.record import Record, decode_record, is_expired
 from kvstore.codec.routing import partition_for
 from kvstore.datatools.archive.names import Base, Increment, format_time, increment_stem
-from kvstore.datatools.archive.reading import DamagedFile, open_file, prefetched, read_increment
+from kvstore.datatools.archive.reading import (
+    DamagedFile,
+    KeptFiles,
+    open_file,
+    prefetched,
+    read_increment,
+)
 from kvstore.datatools.archive.rebuild import advance_clocks, read_base
 from kvstore.datatools.archive.store import Store
 from kvstore.datatools.archive.timeline import Gap, Period, Timeline
@@ -81,6 +87,8 @@ class Past:
         """Whether no write followed the newest mark at once."""
         self.advance: Callable[[int], None] = lambda _files: None
         """Called with the number of files that have been read."""
+        self.kept: KeptFiles | None = None
+        """Set by a caller that reads the same increments again."""
         self._warn = warn
         self._files = 0
 
@@ -140,8 +148,10 @@ class Past:
 
     def mark_of(self, increment: Increment) -> StoredMark:
         """Reads the mark of `increment`. Raises DamagedFile."""
-        with open_file(self.timeline.store, increment) as file:
-            return read_increment(self.timeline.store, increment, file).mark
+        store = self.timeline.store
+        data = self.kept.read(store, increment) if self.kept else None
+        with open_file(store, increment, data) as file:
+            return read_increment(store, increment, file).mark
 
     def records_at(self, keys: Sequence[bytes], at_ms: int) -> dict[bytes, Record]:
         """Returns the records that `keys` had at the last mark up to `at_ms`, without the keys that
@@ -164,7 +174,7 @@ class Past:
         """
         bases = [base for base in self.timeline.bases if base.mark <= bottom]
         number, later, marks = top, None, dict.fromkeys(base.mark for base in bases)
-        for increment, data in prefetched(self.timeline.store, self.increments(top)):
+        for increment, data in prefetched(self.timeline.store, self.increments(top), self.kept):
             if increment.number != number:
                 break
             later = yield from self._read_increment(selection, increment, data, later)
@@ -185,7 +195,9 @@ class Past:
     def layers_after(self, selection: Selection, number: int) -> Iterator[Layer | None]:
         """Yields the increments after the mark `number`, in ascending order, and None wherever
         changes are unknown."""
-        for increment, data in prefetched(self.timeline.store, self.increments_after(number)):
+        for increment, data in prefetched(
+            self.timeline.store, self.increments_after(number), self.kept
+        ):
             if increment.number != number + 1:
                 yield None
             number = increment.number

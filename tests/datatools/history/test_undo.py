@@ -4,9 +4,10 @@ from collections import Counter
 
 import pytest
 
+from kvstore.cli.history import undoing
 from kvstore.client.lock_records import UNNAMED_MARK
 from kvstore.datatools.archive.names import Cause, format_time
-from kvstore.datatools.history.past import Past
+from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.redis.core.layout import KeyLayout, ValueType, pack_value
 from kvstore.redis.tree.layout import page_key
 from kvstore.redis.tree.root import CollectionRoot
@@ -127,9 +128,11 @@ def test_a_time_long_before_the_first_write_of_a_quiet_cluster_raises_no_doubt(m
     assert (done.out, "warning" in done.err) == (b"undone: 2 restored\n", False)
 
 
-@pytest.mark.parametrize("has_deletes", [False, True])
-def test_the_ends_of_the_window_cost_at_most_one_more_read_of_each_increment(
-    in_seconds, undo, monkeypatch, has_deletes
+@pytest.mark.parametrize(
+    ("has_deletes", "kept_bytes", "fetches"), [(False, 0, 1), (True, 0, 2), (True, 1 << 20, 1)]
+)
+def test_a_plan_fetches_an_increment_once_or_if_memory_is_short_twice(
+    in_seconds, undo, monkeypatch, has_deletes, kept_bytes, fetches
 ):
     def live(seconds):
         for _ in range(seconds):
@@ -139,19 +142,21 @@ def test_the_ends_of_the_window_cost_at_most_one_more_read_of_each_increment(
             model.mark()
         return model.time_ms + 300
 
-    def count(_past, selection, increment, *rest):
-        reads[increment.number] += 1
-        return read(_past, selection, increment, *rest)
+    def count(store, name):
+        reads[store.describe(name)] += 1
+        return read(store, name)
 
-    model, reads, read = in_seconds, Counter(), Past._read_increment
+    model, reads, read = in_seconds, Counter(), DirectoryStore.open
     for number in range(100):
         model.put(b"old/%d" % number, b"1")
     model.base()
     since_ms, until_ms, _ = live(60), live(5), live(5)
-    monkeypatch.setattr(Past, "_read_increment", count)
+    monkeypatch.setattr(DirectoryStore, "open", count)
+    monkeypatch.setattr(undoing, "_KEPT_BYTES_MAX", kept_bytes)
     assert undo(since_ms, until_ms, "--dry-run").code == 0
-    assert max(reads.values()) == 2
-    assert reads[20] == 1 + has_deletes
+    counts = {number: reads[str(path)] for number, path in model.files.items()}
+    assert counts[20] == fetches
+    assert counts[60] == counts[65] == (1 if kept_bytes else 2)
 
 
 @pytest.mark.parametrize("has_counter", [False, True])
