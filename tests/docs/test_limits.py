@@ -150,6 +150,7 @@ HTTP_LIMITS = {
     "bodies": http.MEDIUM_BODIES_BYTES_MAX,
     "larger bodies": http.LARGE_BODIES_BYTES_MAX,
     "unsent data": http.SET_ASIDE_BYTES_MAX,
+    "downloads in temporary files": http.FILES_BYTES_MAX,
     "changes": http.UNSENT_CHANGES_BYTES_MAX,
     "requests": http.WAITING_UPLOADS_MAX,
     "time to send": http.SENDER_TIMEOUT_S,

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from kvstore import LocalCluster
 from kvstore.cli.keys.writes import command_name
 from kvstore.cli.shell import completions
 from kvstore.operations.operation import OPERATION_TYPES
@@ -34,9 +35,14 @@ def test_the_condition_selects_the_then_or_else_branch(
     assert background.cluster.data == {b"{7}/lock": b"it is me"}
 
 
-def test_a_put_without_a_known_revision_prints_done(kvstore: Command) -> None:
+@pytest.mark.process
+def test_a_put_without_a_known_revision_prints_done(command: Command) -> None:
     puts = [word for number in range(8) for word in ("--then", f"put key/{number} 1")]
-    assert kvstore("txn", *puts, "--then", "get none").out == b"then\n" + b"done\n" * 8 + b"\n"
+    with LocalCluster(nodes=1, partitions=4) as cluster:
+        done = command(
+            "txn", *puts, "--then", "get none", f"--endpoints={cluster.endpoints}", "--timeout=60"
+        )
+    assert done.out == b"then\n" + b"done\n" * 8 + b"\n"
 
 
 def test_every_operation_prints_its_result(kvstore: Command) -> None:
