@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvstore.cluster.ids import PartitionId, ReplicaId
@@ -38,26 +38,25 @@ def count_shared(leaders: Iterable[ReplicaId]) -> int:
 def separate(
     hot: Sequence[PartitionId],
     candidates: Sequence[Sequence[ReplicaId]],
-    weights: Mapping[ReplicaId, int],
     leaders: Sequence[ReplicaId],
 ) -> list[ReplicaId]:
     """Returns an even choice of leaders, close to `leaders`, that separates the `hot` partitions.
 
     Even counts come first: hot partitions share a leader if separating them would upset the counts.
     """
-    even = spread(candidates, weights, leaders)
+    even = spread(candidates, leaders)
     if not hot:
         return even
-    best = load_profile(even, weights)
+    best = load_profile(even)
     apart = spread([candidates[each] for each in hot], current=[leaders[each] for each in hot])
     pinned, taken = list(candidates), Counter[ReplicaId]()
     for partition, wanted in zip(hot, apart, strict=True):
         # One of the candidates keeps the counts even: the one in `even`.
         for leader in sorted(candidates[partition], key=lambda each: (taken[each], each != wanted)):
             pinned[partition] = (leader,)
-            trial = spread(pinned, weights, even)
-            if load_profile(trial, weights) == best:
+            trial = spread(pinned, even)
+            if load_profile(trial) == best:
                 even = trial
                 taken[leader] += 1
                 break
-    return spread(pinned, weights, leaders)
+    return spread(pinned, leaders)

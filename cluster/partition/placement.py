@@ -155,7 +155,9 @@ def concentrate_leaders(
 def spread_leaders(
     cluster_map: ClusterMap, zone: Container[ReplicaId] = (), hot: Sequence[PartitionId] = ()
 ) -> dict[PartitionId, ReplicaId]:
-    """Returns the changes of preferred leaders that spread leadership evenly, by node weight.
+    """Returns the changes of preferred leaders that spread leadership evenly.
+
+    Weights do not count: they describe disks, and every node serves its calls on one thread.
 
     A partition with a replica on the nodes of `zone` is led there. The `hot` partitions get
     different leaders, as far as even counts allow. The result is empty if nothing would improve.
@@ -164,12 +166,11 @@ def spread_leaders(
         [each for each in info.settled if each in zone] or info.settled or info.replicas
         for info in cluster_map.partitions
     ]
-    weights = {node.replica: node.weight for node in cluster_map.nodes}
     preferred = [info.preferred_leader for info in cluster_map.partitions]
-    even = separate(hot, options, weights, preferred)
+    even = separate(hot, options, preferred)
     if (
         all(leader in each for leader, each in zip(preferred, options, strict=True))
-        and load_profile(preferred, weights) == load_profile(even, weights)
+        and load_profile(preferred) == load_profile(even)
         and count_shared([preferred[each] for each in hot])
         <= count_shared([even[each] for each in hot])
     ):

@@ -9,9 +9,7 @@ from kvstore.cluster.ids import ReplicaId
 
 
 def spread(
-    candidates: Sequence[Sequence[ReplicaId]],
-    weights: Mapping[ReplicaId, int] | None = None,
-    current: Sequence[ReplicaId] = (),
+    candidates: Sequence[Sequence[ReplicaId]], current: Sequence[ReplicaId] = ()
 ) -> list[ReplicaId]:
     """Picks one replica from each sequence of candidates, keeping the counts as even as possible.
 
@@ -21,21 +19,20 @@ def spread(
     counts. So the counts differ by at most one whenever that is possible. Takes O(total candidates)
     per reassigned item.
 
-    With `weights`, each count is divided by its replica's weight. With the `current` replica of
-    each item, an item changes only if its replica is no candidate, or to even out the counts.
+    With the `current` replica of each item, an item changes only if its replica is no candidate,
+    or to even out the counts.
     """
     loads: dict[ReplicaId, int] = {replica: 0 for options in candidates for replica in options}
-    weight_of = dict.fromkeys(loads, 1) if weights is None else weights
     kept = {item: replica for item, replica in enumerate(current) if replica in candidates[item]}
     loads.update(Counter(kept.values()))
     chosen: list[ReplicaId] = []
     for item, options in enumerate(candidates):
         choice = kept.get(item)
         if choice is None:  # on a tie the first wins
-            choice = min(options, key=lambda each: (loads[each] + 1) / weight_of[each])
+            choice = min(options, key=loads.__getitem__)
             loads[choice] += 1
         chosen.append(choice)
-    while chain := _find_improvement(candidates, chosen, loads, weight_of):
+    while chain := _find_improvement(candidates, chosen, loads):
         for item, replica in chain:
             loads[chosen[item]] -= 1
             loads[replica] += 1
@@ -43,40 +40,35 @@ def spread(
     return chosen
 
 
-def load_profile(chosen: Iterable[ReplicaId], weights: Mapping[ReplicaId, int]) -> list[float]:
-    """Returns the load per weight that each item brings its replica to, in ascending order.
-
-    Two choices are equally even if their profiles are equal.
-    """
-    counts = Counter(chosen).items()
-    return sorted([(n + 1) / weights[replica] for replica, count in counts for n in range(count)])
+def load_profile(chosen: Iterable[ReplicaId]) -> list[int]:
+    """Returns the sorted counts of the replicas. Equally even choices have equal profiles."""
+    return sorted(Counter(chosen).values())
 
 
 def _find_improvement(
     candidates: Sequence[Sequence[ReplicaId]],
     chosen: Sequence[ReplicaId],
     loads: Mapping[ReplicaId, int],
-    weights: Mapping[ReplicaId, int],
 ) -> list[tuple[int, ReplicaId]]:
     """Returns a shortest chain of (item, new replica) reassignments that makes `loads` more even,
     or [] if there is none.
 
-    The chain takes one item from a replica, and ends at a replica whose load per weight stays below
-    what the first one had. Each replica in between gains one item and loses one.
+    The chain takes one item from a replica, and ends at a replica whose load stays below what the
+    first one had. Each replica in between gains one item and loses one.
     """
     items_by_replica: dict[ReplicaId, list[int]] = {}
     for item, replica in enumerate(chosen):
         items_by_replica.setdefault(replica, []).append(item)
     # A replica that was reached in vain from one source is of no use to a less loaded source.
     reached_via: dict[ReplicaId, int] = {}
-    for source in sorted(loads, key=lambda each: (-loads[each] / weights[each], each)):
+    for source in sorted(loads, key=lambda each: (-loads[each], each)):
         if source in reached_via:
             continue
         reached_via[source] = -1
         queue = deque((source,))
         while queue:
             replica = queue.popleft()
-            if (loads[replica] + 1) * weights[source] < loads[source] * weights[replica]:
+            if loads[replica] + 1 < loads[source]:
                 return _chain_to(replica, reached_via, chosen)
             for item in items_by_replica.get(replica, ()):
                 for option in candidates[item]:

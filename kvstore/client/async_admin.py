@@ -145,7 +145,7 @@ class AsyncAdmin(ClientBase[V]):
         return await self._place_leaders(node_id, timeout_s)
 
     async def spread_leaders(self, *, timeout_s: float | None = None) -> LeaderPlacement:
-        """Spreads the partition leaders evenly over all nodes, by their weights.
+        """Spreads the partition leaders evenly over all nodes.
 
         Partitions that are hot now get different leaders, as far as even counts allow.
         """

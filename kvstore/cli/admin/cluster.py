@@ -275,7 +275,7 @@ def _gather(options: Options, args: Namespace) -> int:
 def add_spread(parser: Parser) -> None:
     """Have all nodes lead about the same number of partitions.
 
-    A node with a higher weight leads more. Partitions that are hot now get different leaders. The
+    The weights of the nodes do not count. Partitions that are hot now get different leaders. The
     command waits as kvstore leaders gather does.
 
     examples:

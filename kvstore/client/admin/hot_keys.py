@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
-from types import MappingProxyType
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final, Literal, Protocol, get_args
 
 from kvstore.client.transport.connection import ConnectionPool
@@ -140,15 +139,13 @@ async def find_hot_spots(
     cluster_map: ClusterMap,
     groups: Sequence[PartitionLoad],
     timeout_s: float,
-    weights: Mapping[int, int] = MappingProxyType({}),
 ) -> tuple[HotSpot, ...]:
     """Returns the partitions with far more than their share of the load, hottest first.
 
-    `groups` is the status of all partitions. `weights` has the nodes' weights by replica id, which
-    a client's map lacks. Hot keys are fetched only if a partition is hot.
+    `groups` is the status of all partitions. Hot keys are fetched only if a partition is hot.
     """
     rates = [group.reads_per_s + group.writes_per_s for group in groups]
-    crowded = _advice_on_leaders(_with_weights(cluster_map, weights), groups, hot_partitions(rates))
+    crowded = _advice_on_leaders(cluster_map, groups, hot_partitions(rates))
     hot = {*hot_partitions(rates, _HOT_SPOT_FACTOR), *crowded}
     if not hot:
         return ()
@@ -174,13 +171,6 @@ async def find_hot_spots(
         share = rates[partition] / sum(rates)
         spots.append(HotSpot(partition, share, tuple(own[:_KEYS_SHOWN]), advice))
     return tuple(spots)
-
-
-def _with_weights(cluster_map: ClusterMap, weights: Mapping[int, int]) -> ClusterMap:
-    if not cluster_map.level or all(weight <= 1 for weight in weights.values()):
-        return cluster_map
-    nodes = [replace(node, weight=weights.get(node.replica) or 1) for node in cluster_map.nodes]
-    return replace(cluster_map, nodes=tuple(nodes))
 
 
 def _advice_on_leaders(

@@ -83,10 +83,7 @@ async def fetch_status(
     links = _links(nodes, received)
     reports = QuorumReports(cluster_map, received, links)
     groups = list(_group_statuses(cluster_map, members, leaders, received, reports))
-    weights = {node.replica_id: node.weight for each in received for node in each.shape.nodes}
-    hot_spots = await find_hot_spots(
-        connections, cluster_map, groups[1:], STATUS_TIMEOUT_S, weights
-    )
+    hot_spots = await find_hot_spots(connections, cluster_map, groups[1:], STATUS_TIMEOUT_S)
     meta, *partitions = _with_silent_leaders(groups, nodes, received)
     if shape := _shape(cluster_map, leaders, received):  # a client's map does not say who votes
         learners = {name for name, node in shape.nodes.items() if not node.votes}

@@ -1097,7 +1097,7 @@ class Client(ThreadedClient[V]):
         )
 
     def spread_leaders(self, *, timeout_s: float | None = None) -> LeaderPlacement:
-        """Spreads the partition leaders evenly over all nodes, by their weights.
+        """Spreads the partition leaders evenly over all nodes.
 
         Partitions that are hot now get different leaders, as far as even counts allow.
         """

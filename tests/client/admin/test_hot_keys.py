@@ -141,18 +141,17 @@ async def test_a_spread_is_advised_for_hot_partitions_that_share_a_leader(count)
 
 
 @pytest.mark.parametrize(
-    ("hot", "stand_in", "weights"),
+    ("hot", "stand_in"),
     [
-        ([OF_N1[0], OF_N2[0]], None, {}),
-        ([OF_N1[0], OF_N2[0]], "n1", {}),
-        ([*OF_N1[:2], OF_N2[0], OF_N3[0]], None, {}),
-        (OF_N1[:2], None, {1: 64}),
+        ([OF_N1[0], OF_N2[0]], None),
+        ([OF_N1[0], OF_N2[0]], "n1"),
+        ([*OF_N1[:2], OF_N2[0], OF_N3[0]], None),
     ],
-    ids=["apart", "a stand-in leads", "more than nodes", "one node must lead all"],
+    ids=["apart", "a stand-in leads", "more than nodes"],
 )
-async def test_a_spread_is_not_advised_if_it_would_separate_nothing(hot, stand_in, weights):
+async def test_a_spread_is_not_advised_if_it_would_separate_nothing(hot, stand_in):
     status = led(dict.fromkeys(hot, 500), stand_in)
-    spots = await find_hot_spots(Nodes(), replace(MAP, level=1), status, 1.0, weights)
+    spots = await find_hot_spots(Nodes(), MAP, status, 1.0)
     assert not any("spread" in spot.advice for spot in spots)
 
 

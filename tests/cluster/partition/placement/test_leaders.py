@@ -9,7 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import group_of
-from kvstore.cluster.partition.hot_partitions import count_shared, hot_partitions
+from kvstore.cluster.levels import EVEN_LEADERS
+from kvstore.cluster.partition.hot_partitions import count_shared, hot_partitions, separate
 from kvstore.cluster.partition.meta import GatherLeaders, PauseBalance, SetPreferredLeaders
 from kvstore.cluster.partition.placement import concentrate_leaders, spread_leaders
 from kvstore.cluster.partition.spread import load_profile, spread
@@ -60,11 +61,22 @@ def test_leaders_are_even_after_a_drain_and_after_a_dead_node_is_replaced():
     assert counts(settled(cluster).map) == [4, 4, 4, 4]
 
 
-def test_a_node_leads_in_proportion_to_its_weight():
-    cluster = grown(6)
-    heavy = cluster.join("heavy", weight=2)
-    assert Counter(leaders(settled(cluster).map))[heavy] == 4
-    assert counts(cluster.map) == [2] * 6 + [4]
+def test_a_node_with_a_large_disk_leads_no_more_than_the_others():
+    cluster = grown(3)
+    cluster.join("heavy", weight=3)
+    assert counts(settled(cluster).map) == [4, 4, 4, 4]
+    assert spread_leaders(cluster.map) == {}
+
+
+def test_leaders_that_follow_the_weights_stay_until_all_nodes_are_upgraded():
+    cluster = grown(3)
+    heavy = cluster.join("heavy", weight=3)
+    by_weight = dict.fromkeys(settled(cluster).map.partitions_of(heavy)[:8], heavy)
+    cluster.change(SetPreferredLeaders(by_weight))
+    before = cluster.map = replace(cluster.map, level=EVEN_LEADERS - 1)
+    assert settled(cluster).map == before
+    cluster.map = replace(before, level=EVEN_LEADERS)
+    assert counts(settled(cluster).map) == [4, 4, 4, 4]
 
 
 def test_leaders_stay_while_rebalancing_is_paused_or_a_node_is_silent():
@@ -151,22 +163,20 @@ def test_a_spread_separates_hot_partitions_and_keeps_the_counts(
 
 
 def test_even_counts_come_before_separation():
-    begun = replace(map_of(3, 16), level=1)
-    heavy = replace(begun, nodes=(replace(begun.nodes[0], weight=64), *begun.nodes[1:]))
-    assert set(spread_leaders(heavy, hot=[0, 1, 2]).values()) == {1}
+    candidates = [[1, 2], [1, 2], [2], [2]]
+    assert separate([0, 1], candidates, [1, 1, 2, 2]) == [1, 1, 2, 2]
 
 
 @given(
     st.lists(st.lists(st.integers(1, 4), min_size=1, max_size=3, unique=True), max_size=6),
-    st.fixed_dictionaries(dict.fromkeys(range(1, 5), st.integers(1, 4))),
     st.lists(st.integers(1, 4), min_size=6, max_size=6),
 )
-def test_no_choice_is_more_even_by_weight_and_an_even_one_is_kept(candidates, weights, current):
-    chosen = spread(candidates, weights, current[: len(candidates)])
+def test_no_choice_is_more_even_and_an_even_one_is_kept(candidates, current):
+    chosen = spread(candidates, current[: len(candidates)])
     assert all(each in options for each, options in zip(chosen, candidates, strict=True))
-    best = min(load_profile(each, weights)[::-1] for each in product(*candidates))
-    assert load_profile(chosen, weights)[::-1] == best
-    assert spread(candidates, weights, chosen) == chosen
+    best = min(load_profile(each)[::-1] for each in product(*candidates))
+    assert load_profile(chosen)[::-1] == best
+    assert spread(candidates, chosen) == chosen
 
 
 @pytest.mark.parametrize(
