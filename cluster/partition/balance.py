@@ -5,13 +5,13 @@ Ties are broken by distance on the hash ring, so a node that returns gets its ol
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from typing import Final
 
 from kvstore.cluster.ids import MemberId, PartitionId, ReplicaId, replica_of
 from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.moves import Move
-from kvstore.cluster.partition.planner_state import PlannerState
+from kvstore.cluster.partition.planner_state import Holdup, PlannerState
 from kvstore.cluster.partition.zones import zone_swaps
 
 _GAP_MIN: Final = 1.99
@@ -98,9 +98,9 @@ def balancing_moves(planner: PlannerState) -> list[Move]:
     """Returns moves from the most overloaded nodes to the most underloaded ones or, once loads are
     even, moves that spread partitions over zones.
 
-    Skips partitions with an unavailable or lagging voter, whose repair is more urgent.
+    Records the reason if a node is left waiting for its share.
     """
-    movable = {info.partition for info in planner.map.partitions if planner.is_ready(info)}
+    movable = {info.partition for info in planner.map.partitions if planner.is_resting(info)}
     moves: list[Move] = []
     holders = {replica for partition in movable for replica in planner.map.replicas_of(partition)}
     smallest_bytes = min(map(planner.size_bytes, planner.map.partitions))
@@ -123,37 +123,55 @@ def _move_to(
 
     No replica enters a zone that is at its limit. No partition is smaller than `smallest_bytes`.
     """
-    limit = planner.excess(receiver) + _GAP_MIN
-    sources = [node.replica for node in planner.map.nodes if planner.excess(node.replica) >= limit]
     best: tuple[int, int, PartitionInfo, ReplicaId] | None = None
     too_large: PartitionId | None = None
+    held_up: tuple[PartitionInfo, Holdup] | None = None
     intake_bytes = planner.intake_bytes(receiver)
-    for source in sorted(sources, key=planner.excess, reverse=True):
-        changes_zone = planner.zones[source] != planner.zones[receiver]
-        for partition in planner.map.partitions_of(source):
-            info = planner.map.partitions[partition]
-            if (
-                partition not in movable
-                or receiver in info.replicas
-                or not planner.can_send(info, source)
-                or (changes_zone and planner.crowds_zone(info, source, receiver))
-            ):
-                continue
+    for source in _sources_for(receiver, planner):
+        for info in _offers(source, receiver, movable, planner):
             if planner.size_bytes(info) > intake_bytes:
-                too_large = partition
-                continue
-            rank = (_zone_loss(info, source, receiver, planner), planner.distance(info, receiver))
-            if best is None or rank < best[:2]:
-                best = (*rank, info, source)
+                too_large = info.partition
+            elif holdup := planner.holdup(info, source, receiver):
+                held_up = held_up or (info, holdup)
+            else:
+                loss = _zone_loss(info, source, receiver, planner)
+                rank = (loss, planner.distance(info, receiver))
+                if best is None or rank < best[:2]:
+                    best = (*rank, info, source)
         is_full = too_large is not None and intake_bytes < smallest_bytes
         if is_full or (best is not None and best[0] <= 0):
             break
-    if best is None:
-        if too_large is not None and planner.nodes[receiver].free_bytes is not None:
-            planner.record_blocked(receiver, f"it has no space for partition {too_large}")
-        return None
-    _, _, info, source = best
-    return planner.plan_move(info, info.members[info.replicas.index(source)], receiver)
+    if best is not None:
+        _, _, info, source = best
+        return planner.plan_move(info, info.members[info.replicas.index(source)], receiver)
+    if held_up is not None:
+        planner.record_holdup(held_up[0], receiver, held_up[1])
+    elif too_large is not None and planner.nodes[receiver].free_bytes is not None:
+        planner.record_blocked(receiver, f"it has no space for partition {too_large}")
+    return None
+
+
+def _sources_for(receiver: ReplicaId, planner: PlannerState) -> list[ReplicaId]:
+    """Returns the nodes that should give `receiver` a partition, the most overloaded first."""
+    limit = planner.excess(receiver) + _GAP_MIN
+    sources = [node.replica for node in planner.map.nodes if planner.excess(node.replica) >= limit]
+    return sorted(sources, key=planner.excess, reverse=True)
+
+
+def _offers(
+    source: ReplicaId, receiver: ReplicaId, movable: Container[PartitionId], planner: PlannerState
+) -> Iterator[PartitionInfo]:
+    """Yields the partitions of `source` that `receiver` may hold, and whose sender is free."""
+    changes_zone = planner.zones[source] != planner.zones[receiver]
+    for partition in planner.map.partitions_of(source):
+        info = planner.map.partitions[partition]
+        if (
+            partition in movable
+            and receiver not in info.replicas
+            and planner.can_send(info, source)
+            and not (changes_zone and planner.crowds_zone(info, source, receiver))
+        ):
+            yield info
 
 
 def _zone_loss(

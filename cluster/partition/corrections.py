@@ -25,7 +25,7 @@ def corrective_moves(planner: PlannerState) -> list[Move]:
     for replica in planner.eligible:
         if (intake := planner.intake_bytes(replica)) >= 0:
             intakes[planner.zones[replica]][replica] = intake
-    resting = [info for info in planner.map.partitions if not info.is_moving]
+    resting = [info for info in planner.map.partitions if planner.is_resting(info)]
     moves = [_correct(planner, info, intakes) for info in resting]
     return [move for move in moves if move is not None]
 
@@ -45,15 +45,16 @@ def _correct(planner: PlannerState, info: PartitionInfo, intakes: _Intakes) -> M
     targets = _targets(planner, info, intakes, problem)
     if not targets:
         return None
-    if not planner.is_ready(info):
-        planner.record_blocked(WHOLE_CLUSTER, f"{problem}, and moves once all its replicas are up")
-        return None
     if not planner.can_send(info, source):
         planner.is_busy = True
         return None
     target = least_loaded(planner, info, targets)
-    member = info.members[info.replicas.index(source)]
-    return None if target is None else planner.plan_move(info, member, target)
+    if target is None:
+        return None
+    if holdup := planner.holdup(info, source, target):
+        planner.record_blocked(WHOLE_CLUSTER, f"{problem}, and moves once {holdup.condition}")
+        return None
+    return planner.plan_move(info, info.members[info.replicas.index(source)], target)
 
 
 def _targets(

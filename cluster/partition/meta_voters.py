@@ -70,11 +70,13 @@ def next_voter_change(planner: PlannerState) -> SetMetaVoters | None:
     elif (to_remove or len(voters) > size) and len(staying) >= size:
         return _set_voters_command(staying)
     caught_up = [replica for replica in spare if replica in ready]
-    if not caught_up:
+    if not spare:
         return None
-    best = min(caught_up, key=lambda replica: (crowd(replica, staying), replica))
+    best = min(caught_up or spare, key=lambda replica: (crowd(replica, staying), replica))
     if to_remove or len(voters) < size or crowd(best, staying) < crowd(worst, staying):
-        return _set_voters_command(staying | {best})
+        if caught_up:
+            return _set_voters_command(staying | {best})
+        planner.record_blocked(best, "it will vote in the meta group once it has caught up")
     return None
 
 

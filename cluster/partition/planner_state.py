@@ -18,6 +18,8 @@ from kvstore.cluster.survival import attainable_replicas, can_survive_a_zone, to
 
 SILENT_AFTER_S: Final = 20.0
 """A node that has been silent for longer than this receives no new replicas."""
+_RESPONDS_WITHIN_S: Final = 2.0
+"""A node that has been silent for longer than this is not merely slow."""
 Zone = str | ReplicaId
 """A failure domain. For spreading replicas, a node without a zone is a domain of its own."""
 WHOLE_CLUSTER: Final = replica_of(NO_MEMBER)
@@ -44,6 +46,13 @@ class NodeObservation:
     """The zone in the node's settings, or None to keep the zone in the map."""
     weight: int | None = None
     """The weight in the node's settings, or None to keep the weight in the map."""
+    accepts_entries: bool = True
+    """False while the node's disk is full or stuck."""
+
+    @property
+    def is_responding(self) -> bool:
+        """Whether the node has just been heard from."""
+        return self.silent_s <= _RESPONDS_WITHIN_S
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +83,16 @@ class PlannerSettings:
     """A node that has been silent for longer than this has its replicas moved to other nodes."""
     reserve_bytes: int
     """The disk space that must remain free on a node after it receives a partition."""
+
+
+@dataclass(frozen=True, slots=True)
+class Holdup:
+    """What a move waits for."""
+
+    node: ReplicaId
+    """The node that holds the move up, or WHOLE_CLUSTER."""
+    condition: str
+    """The end of the sentence "The partition moves once …"."""
 
 
 class PlannerState:
@@ -141,6 +160,10 @@ class PlannerState:
         """The reason why work is blocked, for each affected node."""
         self.is_busy = False
         """Whether some work is only waiting for a move or a change of voters to finish."""
+        self._unready = {
+            replica_of(member) for group in groups.values() for member in group.voters - group.ready
+        }
+        """The nodes that are down, full or behind in any group."""
         self._planned: set[PartitionId] = set()
         self._receiving: set[ReplicaId] = set()
         self._sending: set[ReplicaId] = set()
@@ -231,26 +254,46 @@ class PlannerState:
         """
         return self.sender(info, old) not in self._sending
 
-    def is_movable(self, info: PartitionInfo, old: MemberId) -> bool:
-        """Returns whether a move can replace `old` now, or add a member if `old` is 0.
+    def holdup(self, info: PartitionInfo, old: ReplicaId, new: ReplicaId) -> Holdup | None:
+        """Returns what a move from `old` to `new` must wait for, unless the move is urgent.
 
-        The group must have a leader and must have completed its last move.
+        A voter that is down or full holds the move up, because its repair comes first. A voter
+        that is only behind does not, if the others are a majority before and after the move:
+        adding a node is how operators relieve a slow one.
         """
         group = self.group_report(info)
-        return (
-            group is not None
-            and not info.is_moving
-            and info.partition not in self._planned
-            and self._group_matches_map(info, group, old)
+        if group is None:
+            return Holdup(WHOLE_CLUSTER, "it has a leader")
+        lagging = sorted(map(replica_of, group.voters - group.ready))
+        for replica in lagging:
+            report = self.nodes.get(replica)
+            if report is None or not report.is_responding:
+                return self._waiting_for(replica, "responds")
+            if not report.accepts_entries:
+                return self._waiting_for(replica, "can write to its disk")
+        if learners := frozenset(info.members) - group.voters:
+            return self._waiting_for(replica_of(min(learners)), "has caught up")
+        lagging_after = len(lagging) - (old in lagging) + (new in self._unready)
+        if lagging and 2 * max(len(lagging), lagging_after) >= len(group.voters):
+            return self._waiting_for(lagging[0], "has caught up")
+        return None
+
+    def _waiting_for(self, replica: ReplicaId, event: str) -> Holdup:
+        if replica not in self._names:
+            return Holdup(WHOLE_CLUSTER, "its replaced voter has left")
+        return Holdup(replica, f"{self._names[replica]} {event}")
+
+    def record_holdup(self, info: PartitionInfo, new: ReplicaId, holdup: Holdup) -> None:
+        """Records why a partition does not move to node `new` yet: for the node that holds the move
+        up or, if that node already has a reason, for `new`."""
+        self.record_blocked(
+            new if holdup.node in self.waiting else holdup.node,
+            f"partition {info.partition} moves to {self._names[new]} once {holdup.condition}",
         )
 
-    def is_ready(self, info: PartitionInfo) -> bool:
-        """Returns whether a partition can start a move that is not urgent: it is movable, and all
-        its voters are up and have caught up."""
-        group = self.group_report(info)
-        return (
-            group is not None and group.ready >= group.voters and self.is_movable(info, NO_MEMBER)
-        )
+    def is_resting(self, info: PartitionInfo) -> bool:
+        """Returns whether no move of a partition is under way or planned."""
+        return not info.is_moving and info.partition not in self._planned
 
     def can_move(self, info: PartitionInfo, old: MemberId) -> bool:
         """Returns whether a move that replaces member `old` of a partition can start now.
@@ -264,11 +307,12 @@ class PlannerState:
         if group is None:
             self.record_blocked(replica_of(old), f"partition {partition} has no leader")
             return False
-        if not info.is_moving and not self._group_matches_map(info, group, old):
+        matches_map = self._group_matches_map(info, group, old)
+        if not info.is_moving and not matches_map:
             self.record_blocked(
                 replica_of(old), f"a member of partition {partition} has yet to catch up"
             )
-        can_move = self.is_movable(info, old) and self.can_send(info, replica_of(old))
+        can_move = self.is_resting(info) and matches_map and self.can_send(info, replica_of(old))
         self.is_busy |= not can_move
         return can_move
 

@@ -57,7 +57,7 @@ def _swap(
     """Returns the two moves by which two partitions exchange a member.
 
     `one` and `other` each name a partition and the zone of the member that it gives up. Returns []
-    if either node is busy or lacks space.
+    if either node is busy or lacks space, or if a move is held up.
     """
     first, second = (planner.map.partitions[partition] for partition, _ in (one, other))
     first_node, second_node = (
@@ -74,12 +74,14 @@ def _swap(
         and planner.has_space(first_node, second)
         and planner.sender(first, first_node) != planner.sender(second, second_node)
     ):
+        halves = ((first, first_node, second_node), (second, second_node, first_node))
+        for info, old, new in halves:
+            if holdup := planner.holdup(info, old, new):
+                planner.record_holdup(info, new, holdup)
+                return []
         return [
             planner.plan_move(info, info.members[info.replicas.index(old)], new)
-            for info, old, new in (
-                (first, first_node, second_node),
-                (second, second_node, first_node),
-            )
+            for info, old, new in halves
         ]
     return []
 

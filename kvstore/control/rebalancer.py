@@ -8,6 +8,7 @@ Each Raft group then changes its own membership to match the map (membership.py)
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final, Protocol
 
 import structlog
@@ -36,6 +37,8 @@ _SETTLED_PAUSE_S: Final = 30.0
 """The pause between polls of all nodes. A map change, or a node that falls silent or returns,
 triggers a poll at once.
 """
+_MISSED_POLLS_MIN: Final = 3
+"""A running node that has missed this many polls in a row is named as the reason for waiting."""
 _EMPTY_PLAN: Final = Plan((), {})
 
 _log: Final = structlog.get_logger("kvstore.node")
@@ -78,6 +81,7 @@ class Rebalancer:
         self._seen: object = None
         """The map's epoch and the silent nodes at the last poll. A change triggers a new poll."""
         self._polled_at = 0
+        self._missed_polls: dict[ReplicaId, int] = {}
         self.last_plan = _EMPTY_PLAN
         """The last plan; empty if this node is not the meta leader."""
         self._settled_epoch = 0
@@ -111,6 +115,7 @@ class Rebalancer:
     def _plan(self, cluster_map: ClusterMap) -> None:
         nodes = self._reports.nodes()
         new_plan = plan(cluster_map, nodes, self._reports.groups(), self.settings, hash64)
+        new_plan = replace(new_plan, waiting={**self._late_reports(nodes), **new_plan.waiting})
         self._log_blocked(cluster_map, new_plan)
         self.last_plan = new_plan
         is_known = all(
@@ -128,6 +133,19 @@ class Rebalancer:
             except ProposalRefused:
                 return  # the rest is planned again later
             _log.info("the map is changed", command=command)
+
+    def _late_reports(self, nodes: Mapping[ReplicaId, NodeObservation]) -> dict[ReplicaId, str]:
+        """Counts a poll, and returns a reason for each running node that keeps missing polls."""
+        self._missed_polls = {
+            replica: self._missed_polls.get(replica, 0) + 1
+            for replica, node in nodes.items()
+            if node.free_bytes is None and node.is_responding
+        }
+        return {
+            replica: "it runs, but has not reported its free space in time"
+            for replica, count in self._missed_polls.items()
+            if count >= _MISSED_POLLS_MIN
+        }
 
     def _log_blocked(self, cluster_map: ClusterMap, new_plan: Plan) -> None:
         """Logs why the plan is waiting for a node, once per reason."""

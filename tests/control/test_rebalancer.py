@@ -158,3 +158,12 @@ def test_a_cluster_at_feature_level_0_is_not_rebalanced() -> None:
     leader = Leader(cluster)
     leader.wait(5)
     assert leader.polled_at == []
+
+
+def test_a_running_node_that_keeps_missing_the_polls_is_named() -> None:
+    leader = Leader(settled(elastic(3)))
+    leader.cluster.free_bytes[ReplicaId(2)] = cast("int", None)
+    leader.wait(1)
+    assert (leader.planning.is_settled, leader.planning.last_plan.waiting) == (False, {})
+    leader.wait(3)
+    assert "has not reported" in leader.planning.last_plan.waiting[ReplicaId(2)]

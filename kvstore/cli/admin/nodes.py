@@ -171,15 +171,39 @@ def add_status(parser: Parser) -> None:
 
 
 def _status(options: Options, _args: Namespace) -> int:
-    placement = require_placement(_status_with_placement(options))
+    status = _status_with_placement(options)
+    placement = require_placement(status)
+    reasons = unsettled_reasons(status, placement)
     if options.output is Output.JSON:
-        write_json(_rebalance_record(placement))
+        write_json({**_rebalance_record(placement), "waiting": reasons})
     else:
         state = "settled" if placement.is_settled else f"moves under way: {placement.moves}"
         write_line(f"{state}{'; balance is paused' if placement.is_paused else ''}")
-        for reason in waiting_reasons(placement):
+        for reason in reasons:
             write_line(f"waiting: {reason}")
     return ExitCode.DONE if placement.is_settled else ExitCode.NO
+
+
+def unsettled_reasons(status: ClusterStatus, placement: Shape) -> list[str]:
+    """Returns what blocks moves or, if nothing does, what an unsettled cluster still waits for."""
+    blocked = waiting_reasons(placement)
+    if blocked or placement.is_settled:
+        return blocked
+    reasons = [
+        f"{node.node_id}: it does not respond" for node in status.nodes if not node.is_reachable
+    ]
+    reasons += [
+        f"{name}: it is receiving a partition"
+        for name, node in placement.nodes.items()
+        if node.coming
+    ]
+    if status.meta.pending_voters:
+        reasons.append("the voters of the meta group are changing")
+    if reasons:
+        return reasons
+    if placement.moves:
+        return ["surplus replicas are leaving their partitions"]
+    return [f"{status.meta.leader}: it is polling the nodes, to plan the next moves"]
 
 
 def waiting_reasons(placement: Shape | None) -> list[str]:

@@ -79,13 +79,15 @@ class StatusReports:
 
     def _node_report(self, replica: ReplicaId) -> NodeObservation:
         silent_s, status = self.silent_s(replica), self._statuses.get(replica)
+        accepts_entries = self._this_node.host.contacts.accepts_entries(replica)
         if status is None:
-            return NodeObservation(silent_s)
+            return NodeObservation(silent_s, accepts_entries=accepts_entries)
         return NodeObservation(
             silent_s,
             status.free_bytes or None,
             status.zone if status.HasField("zone") else None,
             status.weight if status.HasField("weight") else None,
+            accepts_entries and not status.short_of_space,
         )
 
     def silent_s(self, replica: ReplicaId) -> float:

@@ -61,6 +61,10 @@ class ElasticCluster:
         """The pairs (group, member) in which the member has all of the group's data."""
         self.silent_s: Counter[ReplicaId] = Counter()
         """How long each failed node has been silent."""
+        self.behind: set[ReplicaId] = set()
+        """The nodes that run, but lag behind their leaders."""
+        self.full: set[ReplicaId] = set()
+        """The nodes that run, but store no entries."""
         self.free_bytes: dict[ReplicaId, int] = {}
         """The free space of the nodes that have little. All others have plenty."""
         self.disk_bytes: dict[ReplicaId, int] = {}
@@ -136,6 +140,7 @@ class ElasticCluster:
                 self.silent_s[node.replica],
                 self.free_bytes.get(node.replica, self._unused_bytes(node.replica)),
                 *self.node_settings.get(node.replica, (None, None)),
+                accepts_entries=node.replica not in self.full,
             )
             for node in self.map.nodes
         }
@@ -155,7 +160,9 @@ class ElasticCluster:
                 ready = {
                     member
                     for member in members.voters | members.learners
-                    if (group, member) in self.complete and not self.is_down(member)
+                    if (group, member) in self.complete
+                    and not self.is_down(member)
+                    and replica_of(member) not in self.behind | self.full
                 }
                 reports[group] = GroupReport(
                     replica_of(leader), members.voters, frozenset(ready), self.partition_bytes

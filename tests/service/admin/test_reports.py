@@ -43,6 +43,7 @@ class Cluster:
         host = SimpleNamespace(
             meta=SimpleNamespace(map=cluster_map),
             admission=SimpleNamespace(silence_ticks=lambda replica: 40 * (replica == 3)),
+            contacts=SimpleNamespace(accepts_entries=lambda replica: replica != 2),
         )
         this_node = SimpleNamespace(host=host, me=ReplicaId(1), tick_ms=50)
         self.reports = StatusReports(
@@ -78,7 +79,7 @@ async def test_all_other_nodes_are_polled_with_one_poll_in_flight_at_a_time() ->
     assert cluster.polled == cluster.addresses[1:] * 2
     assert reports.nodes() == {
         1: NodeObservation(0, 1000),
-        2: NodeObservation(0, 2000),
+        2: NodeObservation(0, 2000, accepts_entries=False),
         3: NodeObservation(2, None),
     }
     voters, ready = frozenset({1, MOVED_MEMBER}), frozenset({1})

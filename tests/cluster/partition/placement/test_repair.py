@@ -71,7 +71,7 @@ def test_the_plan_reports_when_no_node_can_take_a_replica() -> None:
     assert cluster.converge().waiting == {TWO: "no other node can take partition 0"}
     newcomer = cluster.join("newcomer")
     cluster.free_bytes[newcomer] = 0
-    assert cluster.converge().waiting == {TWO: "no other node has space for partition 0"}
+    assert cluster.converge().waiting[TWO] == "no other node has space for partition 0"
     cluster.free_bytes.clear()
     assert cluster.converge().waiting == {}
     assert loads(cluster) == {1: 16, 2: 0, 3: 16, newcomer: 16}
