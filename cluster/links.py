@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from kvstore.cluster.ids import MemberId, NodeId, ReplicaId, member_of, replica_of
+from kvstore.cluster.ids import GroupId, MemberId, NodeId, ReplicaId, member_of, replica_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 
@@ -100,6 +100,10 @@ class LinkProbe:
     """None if the sender has just started, or runs a release before 0.10.0."""
     has_backlog: bool = False
     """Whether the sender is slow to apply committed entries (fitness/backlog.py)."""
+    paused_groups: tuple[GroupId, ...] = ()
+    """The groups for which the sender has no memory for more entries."""
+    unfit_reason: str = ""
+    """Why the sender should not lead. Peers pass it on while the sender is too slow to say so."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +169,8 @@ class LinkMeter:
         """The time of this node's log writes, as the probes report it."""
         self.cpu: CpuFigures | None = None
         self.has_backlog = False
+        self.paused_groups: tuple[GroupId, ...] = ()
+        self.unfit_reason = ""
         self._contacts = contacts
         self._interval_s = config.heartbeat_ticks * tick_s
         self._cut_ticks = CUT_PERIODS * config.election_ticks_min
@@ -251,6 +257,8 @@ class LinkMeter:
             self.sync_s,
             self.cpu,
             self.has_backlog,
+            self.paused_groups,
+            self.unfit_reason,
         )
 
     def _is_padding_due(self, link: _Link) -> bool:
@@ -310,10 +318,13 @@ class LinkMeter:
         return max(shortest, default=0.0)
 
     @property
-    def live_probes(self) -> list[LinkProbe]:
+    def live_probes(self) -> dict[ReplicaId, LinkProbe]:
         """The last probe of each live peer that sends probes."""
-        probes = [link.last for peer, link in self._links.items() if self._contacts.is_alive(peer)]
-        return [each for each in probes if each is not None]
+        return {
+            peer: link.last
+            for peer, link in self._links.items()
+            if link.last is not None and self._contacts.is_alive(peer)
+        }
 
     def added_delay_s(self, peer: ReplicaId) -> float:
         """Returns by how much the round trip to `peer` exceeds the shortest one ever measured."""

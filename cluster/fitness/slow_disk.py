@@ -10,11 +10,12 @@ in link probes (../links.py). Only periods with a write count, so an idle disk k
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cluster.fitness.verdict import SlowVerdict
+from kvstore.cluster.ids import ReplicaId
 
 SYNC_S_MAX: Final = 0.1
 """A disk that syncs within this time is never slow."""
@@ -50,6 +51,8 @@ class SlowDiskWatch:
         self._writing_s = 0.0
         self._periods: deque[_Period] = deque([_Period()], maxlen=_REPORTED_PERIODS)
         self._verdict = SlowVerdict(_SLOW_PERIODS_MIN, _JUDGED_PERIODS)
+        self._peers_sync_s: dict[ReplicaId, float] = {}
+        """The last time that each live peer has reported; 0 if it has always been idle."""
         self.slow_sync_s = 0.0
         """The mean time of a write in the last slow period."""
 
@@ -78,17 +81,22 @@ class SlowDiskWatch:
         if is_writing:
             self._writing_s += self._tick_s
 
-    def review(self, peers_sync_s: Sequence[float | None], cpu_wait_s: float = 0.0) -> None:
+    def review(self, reported: Mapping[ReplicaId, float | None], cpu_wait_s: float = 0.0) -> None:
         """Ends a period, given `sync_s` of each live peer.
 
         `cpu_wait_s` is how much longer than its peers' this node's ticks wait for the CPU.
         """
         period = self._periods[-1]
         self._periods.append(_Period())
+        last = self._peers_sync_s = {
+            peer: self._peers_sync_s.get(peer, 0.0) if sync_s is None else sync_s
+            for peer, sync_s in reported.items()
+        }
         if not period.writes:
             return
-        # Only slow nodes write while the cluster is idle, and must not clear each other.
-        known = [each or 0.0 for each in peers_sync_s if each is not None or self.is_slow]
+        # Only slow nodes write while the cluster is idle. They must not clear each other, so they
+        # compare themselves with the last times of the idle peers too.
+        known = [last[peer] for peer in last if reported[peer] is not None or self.is_slow]
         sync_s = period.total_s / period.writes
         sync_s_max = SYNC_S_MAX + period.total_bytes / period.writes / _BYTES_PER_S
         is_bad = sync_s > sync_s_max

@@ -49,12 +49,9 @@ class AsyncAdmin(ClientBase[V]):
 
     async def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
         """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
-        from kvstore.client.admin.status_fetch import fetch_status  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.status_fetch import fetch_own_status  # noqa: PLC0415 - loaded when called
 
-        dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
-        remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
-        cluster_map, endpoints = dispatcher.routing.map, self._core.endpoints
-        return await fetch_status(dispatcher.connections, cluster_map, remaining_s, endpoints)
+        return await fetch_own_status(self._core, self._core.checked_timeout_s(timeout_s))
 
     async def hot_keys(
         self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None

@@ -49,21 +49,36 @@ def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
 def _helps_successor(host: Host, peer: ReplicaId, successor: ReplicaId) -> bool:
     """Returns whether `peer` would serve `successor` better than it serves this node.
 
-    That holds if only this node is cut off from `peer`, or if this node's disk is very slow and
-    the peer's trouble is so much smaller that its vote arrives in time.
+    That holds if only this node is cut off from `peer`, or if this node's disk or links are so bad
+    that the peer's trouble is the smaller one.
     """
     links = host.links
     if links.is_cut(links.me, peer):
         return links.still_reaches(successor, peer)
-    probe, link = links.last_probe(peer), links.figures(links.me, peer)
+    probe = links.last_probe(peer)
+    if (
+        probe is None
+        or probe.has_backlog
+        or not host.contacts.can_store_entries(peer, host.config.election_ticks_min)
+    ):
+        return False
+    if links.is_unfit and not probe.is_unfit:
+        # However slow its disk is, the peer confirms reads at once. Either node can elect.
+        return any(_votes_promptly(host, voter, successor) for voter in (peer, links.me))
     return (
-        probe is not None
-        and not probe.has_backlog
-        and host.contacts.can_store_entries(peer, host.config.election_ticks_min)
-        and link.stalled_s < STALLED_PERIODS_MIN * links.period_s
-        and link.round_trip_s + 2 * _sync_s(host, peer) < links.period_s
+        _votes_promptly(host, peer, links.me)
         and not _can_vote_in_time(host, links.me)
         and SLOWER_FACTOR * _sync_s(host, peer) < _sync_s(host, links.me)
+    )
+
+
+def _votes_promptly(host: Host, voter: ReplicaId, candidate: ReplicaId) -> bool:
+    """Returns whether the link and the disk of `voter` let its vote reach `candidate` in time."""
+    links = host.links
+    link = links.figures(candidate, voter)
+    return (
+        link.stalled_s < STALLED_PERIODS_MIN * links.period_s
+        and link.round_trip_s + 2 * _sync_s(host, voter) < links.period_s
     )
 
 

@@ -113,7 +113,8 @@ class FitnessGuard:
         if not self._cpu.tick(now_s, lag_s, cpu_s, read_s) or host.is_stopped:
             return
         host.links.cpu = self._cpu.figures
-        self._cpu.review([each.cpu for each in host.links.live_probes if each.cpu is not None])
+        probes = host.links.live_probes.values()
+        self._cpu.review([each.cpu for each in probes if each.cpu is not None])
         busy = [
             each
             for each in host.replicas.values()
@@ -139,6 +140,7 @@ class FitnessGuard:
             self._review_syncs()
             self._review_links()
             self._monitor.tick()
+            host.links.unfit_reason = self.unfit_reason
         is_slow = self._cpu.is_slow or self._syncs.is_slow or self._links.is_slow
         if is_slow and not self._was_slow:
             _log.warning("this node hands its leaderships over", reason=self._slow_reason())
@@ -167,9 +169,9 @@ class FitnessGuard:
     def _review_syncs(self) -> None:
         """Compares the disk with its peers. Keeps testing a slow disk, to see it recover."""
         host, probes = self._host, self._host.links.live_probes
-        usual_lag_s = min([each.cpu.lag_s for each in probes if each.cpu], default=0.0)
+        usual_lag_s = min([each.cpu.lag_s for each in probes.values() if each.cpu], default=0.0)
         extra_wait_s = max(0.0, self._cpu.wait_s - usual_lag_s)
-        self._syncs.review([each.sync_s for each in probes], extra_wait_s)
+        self._syncs.review({peer: each.sync_s for peer, each in probes.items()}, extra_wait_s)
         if self._syncs.is_slow and host.space.space is Space.ENOUGH:
             host.pipeline.test_disk()
 

@@ -147,6 +147,21 @@ class ApplyQueue:
         sizes = [each.log.excess_bytes(each.core.applied) for each in self._replicas.values()]
         return sum(sizes) > self._logs_bytes
 
+    def groups_to_pause(self) -> tuple[GroupId, ...]:
+        """Returns the groups whose leaders should stop sending entries, because these fill half of
+        the memory. The other half takes the entries that are already on their way."""
+        if not self._bytes:
+            return ()
+        sizes = {
+            group: each.log.excess_bytes(each.core.applied)
+            for group, each in self._replicas.items()
+            if each.core.applied < each.core.commit
+        }
+        half = self._logs_bytes // 2
+        if sum(sizes.values()) <= half:
+            return ()
+        return tuple([group for group, size in sizes.items() if size > half // len(self._replicas)])
+
     def add(self, group: GroupId, entries: Sequence[Entry]) -> None:
         """Queues one or more committed entries, which must follow the entries already queued.
 

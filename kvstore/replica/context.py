@@ -37,6 +37,9 @@ EXIT_DELAY_TICKS: Final = 10
 operators can query the reason.
 """
 
+_PAUSE_S_MAX: Final = 5.0
+"""How long a peer's request for a pause of entries lasts, if no further probe arrives."""
+
 
 @dataclass(frozen=True, slots=True)
 class Stores:
@@ -294,6 +297,8 @@ class PeerOutbox:
         self._scheduler = scheduler
         self._outgoing: dict[ReplicaId, list[GroupMessage]] = {}
         self._sent_to: set[ReplicaId] = set()
+        self._paused: dict[ReplicaId, tuple[tuple[GroupId, ...], float]] = {}
+        """By peer: the groups for which it wants no entries, and when it last said so."""
         self.messages_sent = 0
         """The number of messages sent, excluding keep-alives."""
 
@@ -323,25 +328,47 @@ class PeerOutbox:
         if not self._scheduler.is_scheduled:
             self.send()
 
+    def pause_entries(self, peer: ReplicaId, groups: tuple[GroupId, ...], now_s: float) -> None:
+        """Sends `peer` no entries of `groups` until the next call, or for _PAUSE_S_MAX. Raft takes
+        those entries for lost, and sends them again."""
+        if groups:
+            self._paused[peer] = (groups, now_s)
+        elif self._paused:
+            self._paused.pop(peer, None)
+
     def send(self) -> None:
         """Sends all queued messages."""
         if not self._outgoing:
             return
         outgoing, self._outgoing = self._outgoing, {}
         for peer, messages in outgoing.items():
-            if not self._contacts.accepts_entries(peer):
-                # The peer would only throw entries away.
-                messages = [each for each in messages if not has_payload(each[1])]  # noqa: PLW2901
+            if peer in self._paused or not self._contacts.accepts_entries(peer):
+                messages = self._without_unwanted_entries(peer, messages)  # noqa: PLW2901
                 if not messages:
                     continue
             self.messages_sent += len(messages)
             self._sent_to.add(peer)
             self._transport.send(peer, messages)
 
+    def _without_unwanted_entries(
+        self, peer: ReplicaId, messages: list[GroupMessage]
+    ) -> list[GroupMessage]:
+        """Returns `messages` without the entries that `peer` would only throw away."""
+        if not self._contacts.accepts_entries(peer):
+            return [each for each in messages if not has_payload(each[1])]
+        groups = self._paused[peer][0]
+        return [each for each in messages if not (each[0] in groups and has_payload(each[1]))]
+
     def send_keep_alives(self, links: LinkMeter, now_s: float) -> None:
         """Sends a probe to each peer whose link is measured. Sends a keep-alive to each other peer
         that this node monitors or is monitored by, unless that peer was sent a message since the
         last call."""
+        if self._paused:
+            self._paused = {
+                peer: pause
+                for peer, pause in self._paused.items()
+                if now_s - pause[1] < _PAUSE_S_MAX
+            }
         for peer in self._contacts.peers:
             probe = links.probe(peer, now_s)
             if probe is not None:

@@ -239,7 +239,7 @@ class Host:
                     has_dropped_entries = True
                     continue
                 if self.applies.is_overloaded(replica) and has_payload(message):
-                    continue  # the leader resends the entries
+                    continue  # the leader has not paused in time, and resends the entries
                 replica.core.step(message)
                 if replica.core.has_ready or group not in self._scheduler.awake:
                     self._scheduler.mark_dirty(replica)
@@ -254,6 +254,7 @@ class Host:
             return
         if isinstance(message, LinkProbe):
             self.links.on_probe(sender, message, self.monotonic_s())
+            self._outbox.pause_entries(sender, message.paused_groups, self.monotonic_s())
             return
         if isinstance(message, TracedEntry):
             if self.traces is not None:
@@ -378,6 +379,7 @@ class Host:
                 self._scheduler.on_peer_silent(peer, self.contacts.silent_ticks(peer))
             self._scheduler.tick(None if self._lease_us is None else self._lease_us())
             if self.ticks % self.config.heartbeat_ticks == 0:
+                self.links.paused_groups = self.applies.groups_to_pause()
                 self._outbox.send_keep_alives(self.links, self.monotonic_s())
             if self._proposer.has_writes:
                 self._scheduler.schedule()

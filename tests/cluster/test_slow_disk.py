@@ -3,6 +3,7 @@
 import pytest
 
 from kvstore.cluster.fitness.slow_disk import SlowDiskWatch
+from kvstore.cluster.fitness.verdict import RECOVERY_PERIODS
 
 TICK_S = 0.05
 PERIOD_TICKS = 12
@@ -17,8 +18,8 @@ def is_found_slow(own_ticks, peer_ticks, lag_ticks, phase):
             writes, age = divmod(now - start, INTERVAL_TICKS)
             watch.tick(writes + (age >= ticks), 0, is_writing=age < ticks)
         if now % PERIOD_TICKS == phase:
-            own.review([] if peer.sync_s is None else [peer.sync_s])
-            peer.review([])
+            own.review({2: peer.sync_s})
+            peer.review({})
     return own.is_slow
 
 
@@ -31,3 +32,21 @@ def test_a_disk_is_not_slow_beside_an_equal_one_whose_write_has_just_begun(sync_
 
 def test_rare_writes_reveal_a_disk_that_is_slower_than_its_peer():
     assert all(is_found_slow(4, 0, 4, phase) for phase in range(PERIOD_TICKS))
+
+
+def write_once_per_period(watch, periods, sync_ticks, peers_sync_s):
+    for _ in range(periods):
+        writes = watch._writes
+        for _ in range(sync_ticks):
+            watch.tick(writes, 0, is_writing=True)
+        watch.tick(writes + 1, 0, is_writing=False)
+        watch.review(dict(enumerate(peers_sync_s, 2)))
+
+
+@pytest.mark.parametrize(("peers_sync_s", "stays_slow"), [(0.15, False), (0.01, True)])
+def test_a_slow_disk_is_compared_with_the_last_times_of_idle_peers(peers_sync_s, stays_slow):
+    watch = SlowDiskWatch(TICK_S)
+    write_once_per_period(watch, 8, 24, [peers_sync_s] * 2)
+    assert watch.is_slow
+    write_once_per_period(watch, RECOVERY_PERIODS, 3, [None, None])
+    assert watch.is_slow == stays_slow

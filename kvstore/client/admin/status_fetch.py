@@ -11,6 +11,8 @@ from typing import Final, Literal, NamedTuple
 from kvstore.client.admin.hot_keys import find_hot_spots
 from kvstore.client.admin.quorums import QuorumReports
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeShape, NodeStatus, Shape
+from kvstore.client.admin.status_map import find_map
+from kvstore.client.dispatch.core import ClientCore, running_loop
 from kvstore.client.transport.channel import GET_MAP, STATUS
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import classify_error
@@ -30,6 +32,7 @@ from kvstore.cluster.links import LinkStatus
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.codec.read_only import ReadOnlyPrefix
 from kvstore.generated.kvstore.v1 import admin_pb2
+from kvstore.net.http2.connecting import NoHandshake
 from kvstore.net.status import CallFailed, Code, NotConnected
 
 STATUS_TIMEOUT_S: Final = 1.0
@@ -58,25 +61,40 @@ _REPORTED_FIELDS: Final = [
 """The NodeStatus fields that are copied from the response fields of the same name."""
 
 
+async def fetch_own_status(core: ClientCore, timeout_s: float) -> ClusterStatus:
+    """Collects the status of a client's cluster. Raises Unavailable if no node supplies the map."""
+    clock = running_loop().time
+    deadline_s = clock() + timeout_s
+    connections, cluster_map, was_late = await find_map(core, timeout_s)
+    left_s = max(0.001, deadline_s - clock())
+    first_timeout_s = left_s if was_late else STATUS_TIMEOUT_S
+    return await fetch_status(connections, cluster_map, left_s, core.endpoints, first_timeout_s)
+
+
 async def fetch_status(
     connections: ConnectionPool,
     cluster_map: ClusterMap,
     timeout_s: float,
     endpoints: Sequence[str] = (),
+    first_timeout_s: float = STATUS_TIMEOUT_S,
 ) -> ClusterStatus:
     """Collects the status of every node. Unreachable nodes are reported, and raise no error.
 
-    Also finds out which of the `endpoints` lead to another cluster.
+    Also finds out which of the `endpoints` lead to another cluster. A node that takes longer than
+    `first_timeout_s` is asked again only if it is probably alive.
     """
     (responses, heard), foreign = await asyncio.gather(
-        _ask_nodes(connections, cluster_map, timeout_s),
+        _ask_nodes(connections, cluster_map, timeout_s, first_timeout_s),
         _foreign_endpoints(connections, cluster_map, endpoints, min(timeout_s, STATUS_TIMEOUT_S)),
     )
+    received = [response for response in responses.values() if not isinstance(response, _Problem)]
+    unfit = {peer: reason for each in received for peer, reason in each.unfit_peers.items()}
     nodes = tuple(
-        _node_status(node, responses[node.node_id], is_heard=node.node_id in heard)
+        _node_status(
+            node, responses[node.node_id], unfit.get(node.replica), is_heard=node.node_id in heard
+        )
         for node in cluster_map.nodes
     )
-    received = [response for response in responses.values() if not isinstance(response, _Problem)]
     members = {META_GROUP: tuple(node.replica for node in cluster_map.nodes)}
     members |= {group_of(info.partition): info.replicas for info in cluster_map.partitions}
     leaders = leaders_in(received)
@@ -127,7 +145,7 @@ async def _foreign_endpoints(
 
 
 async def _ask_nodes(
-    connections: ConnectionPool, cluster_map: ClusterMap, timeout_s: float
+    connections: ConnectionPool, cluster_map: ClusterMap, timeout_s: float, first_timeout_s: float
 ) -> tuple[_Responses, set[NodeId]]:
     """Returns the responses of all nodes, and the late nodes that the others still hear from."""
     nodes, cluster_id = cluster_map.nodes, cluster_map.cluster_id
@@ -147,16 +165,17 @@ async def _ask_nodes(
         within_s = max(0.001, min(within_s, end_s - clock()))
         await asyncio.gather(*(ask_one(node, within_s) for node in nodes if node.node_id in names))
 
-    await ask({node.node_id for node in nodes}, STATUS_TIMEOUT_S)
+    await ask({node.node_id for node in nodes}, first_timeout_s)
     if end_s - clock() < STATUS_TIMEOUT_S / 4:
-        return responses, set()
+        return responses, late & _heard_nodes(responses)
     answered = {name for name, each in responses.items() if not isinstance(each, _Problem)}
-    if not answered:  # the client may be far away
-        await ask(set(late), _SECOND_TIMEOUT_S)
+    if not answered:  # the client may be far away, or all nodes overloaded
+        await ask(set(late), max(_SECOND_TIMEOUT_S, first_timeout_s))
     elif suspects := late & _heard_nodes(responses):
         await ask(answered, STATUS_TIMEOUT_S)  # a suspect may have stopped just before
         heard = suspects & _heard_nodes(responses)
-        await ask(heard, _SECOND_TIMEOUT_S)
+        if end_s - clock() >= STATUS_TIMEOUT_S / 4:
+            await ask(heard, _SECOND_TIMEOUT_S)
         return responses, heard
     return responses, set()
 
@@ -273,13 +292,14 @@ async def _fetch_node_status(
     connections: ConnectionPool, cluster_id: str, node: NodeInfo, timeout_s: float
 ) -> admin_pb2.StatusResponse | _Problem:
     """Returns the status response of `node`, or the reason why there is none."""
-    connection = connections.to(node.address)
+    connection, clock = connections.to(node.address), asyncio.get_running_loop().time
+    began_s = clock()
     try:
         response = await connection.call(STATUS, admin_pb2.StatusRequest(), timeout_s)
     except CallFailed as error:
         if is_placeholder(node.address):
             return _Problem("another node has taken its address, and it has not reported a new one")
-        return _problem_of(error)
+        return _problem_of(error, clock() - began_s)
     if response.cluster_id not in ("", cluster_id):
         return _Problem(
             f"the node at {node.address} {FOREIGN_DATA}, {response.cluster_id}. Keep those data,"
@@ -292,18 +312,26 @@ async def _fetch_node_status(
     return response
 
 
-def _problem_of(error: CallFailed) -> _Problem:
+def _problem_of(error: CallFailed, waited_s: float) -> _Problem:
     text = classify_error(error).detail
     cause = error.cause if isinstance(error, NotConnected) else None
     if cause is ConnectionRefusedError:
         return _Problem(text, "refused")
-    is_silent = cause is TimeoutError or error.code is Code.DEADLINE_EXCEEDED
+    if cause is TimeoutError and waited_s >= _HEARD_WITHIN_S:
+        # The error knows only the time that the search for a route has left over.
+        text = f"no connection within {round(waited_s, 1):g} s"
+    is_silent = cause in (TimeoutError, NoHandshake) or error.code is Code.DEADLINE_EXCEEDED
     return _Problem(text, "timeout" if is_silent else None)
 
 
 def _node_status(
-    node: NodeInfo, response: admin_pb2.StatusResponse | _Problem, *, is_heard: bool
+    node: NodeInfo,
+    response: admin_pb2.StatusResponse | _Problem,
+    told_peers: str | None,
+    *,
+    is_heard: bool,
 ) -> NodeStatus:
+    """`told_peers` is the reason that the node has given its peers why it should not lead."""
     address = "" if is_placeholder(node.address) else node.address
     if isinstance(response, _Problem):
         return NodeStatus(
@@ -311,6 +339,7 @@ def _node_status(
             node.replica,
             address,
             response.text,
+            unfit_reason=told_peers if is_heard else None,
             is_heard=is_heard,
             problem_kind=response.kind,
         )

@@ -50,6 +50,10 @@ class LookupFailed(ConnectionError):
     """The DNS lookup has failed or timed out, and no earlier address could stand in."""
 
 
+class NoHandshake(TimeoutError):
+    """The host has accepted the TCP connection, but its process has not responded in time."""
+
+
 SocketAddress = tuple[str, int]
 """An IP address and a port."""
 
@@ -284,7 +288,7 @@ async def _establish(
         on_accepted()
         await wait_unless_busy(connection.opened, timeout_s + distance_s)
         if not connection.opened.done():
-            raise TimeoutError(_no_answer(timeout_s))
+            raise NoHandshake(_no_answer(timeout_s))
         connection.opened.result()
         if connection.goaway_reason:
             raise ConnectionError(connection.goaway_reason)

@@ -210,6 +210,8 @@ def _encode_probe(add: _Add, probe: LinkProbe) -> None:
         lag_ms=0 if probe.cpu is None else round(1000 * probe.cpu.lag_s),
         millicores=None if probe.cpu is None else round(1000 * probe.cpu.share),
         has_backlog=probe.has_backlog,
+        paused_group_ids=probe.paused_groups,
+        unfit_reason=probe.unfit_reason,
     )
 
 
@@ -237,6 +239,8 @@ def _decode_probe(sending: ReplicaId, receiving: ReplicaId, probe: pb.LinkProbe)
         probe.sync_ms / 1000 if probe.HasField("sync_ms") else None,
         CpuFigures(probe.lag_ms / 1000, probe.millicores / 1000) if has_cpu else None,
         probe.has_backlog,
+        tuple([GroupId(group) for group in probe.paused_group_ids]),
+        probe.unfit_reason,
     )
 
 

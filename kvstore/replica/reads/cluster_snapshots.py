@@ -156,7 +156,7 @@ class ClusterSnapshots(HostPart):
     def _commit_s(self) -> float:
         """Estimates the time of a commit: a round trip, and a sync on most disks."""
         links = self._shared.links
-        peers_s = [each.sync_s for each in links.live_probes if each.sync_s is not None]
+        peers_s = [each.sync_s for each in links.live_probes.values() if each.sync_s is not None]
         syncs_s = sorted([links.sync_s or 0.0, *peers_s])
         return links.longest_round_trip_s + syncs_s[len(syncs_s) // 2]
 

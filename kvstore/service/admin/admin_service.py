@@ -144,6 +144,11 @@ class AdminService:
             log_write_ms_max=1000 * this_node.slowest_log_write_s(),
             unfit_reason=this_node.unfit_reason(),
             links=[pb.LinkStatus(**asdict(link)) for link in this_node.links()],
+            unfit_peers={
+                peer: probe.unfit_reason
+                for peer, probe in host.links.live_probes.items()
+                if probe.unfit_reason
+            },
             disk_wait_share=host.disk_waits.share,
             scrubs=scrubber.finished,
             scrub_mismatches=scrubber.mismatches,

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, cast
 
 import pytest
 
+from kvstore import AsyncClient, Unavailable
 from kvstore.cli.admin.status_summary import health_state, problems
 from kvstore.client.admin.health import Severity, summarize_health
 from kvstore.client.admin.status import ClusterStatus
@@ -37,6 +39,8 @@ class Nodes:
     """Whether the others have heard nothing from the first node since the time 0."""
     cut_from: dict[str, float] = field(default_factory=dict)
     """The senders whose links the third node reports as cut, each with its uptime."""
+    first_says: str = ""
+    """Why the first node should not lead, as it has told the others."""
 
     def to(self, address: str) -> Connection:
         return Connection(self, [node.address for node in MAP.nodes].index(address) + 1)
@@ -83,6 +87,7 @@ class Connection:
             uptime_s=nodes.cut_from.get(name, 60),
             replicas=replicas,
             links=links,
+            unfit_peers={1: nodes.first_says} if nodes.first_says and name != N1 else {},
         )
 
 
@@ -101,6 +106,12 @@ def test_a_leader_that_only_the_client_cannot_reach_is_neither_down_nor_missing(
     assert (status.meta.leader, status.partitions[0].leader) == (N1, N1)
     assert (status.is_healthy, status.is_degraded) == (False, True)
     assert summarize_health(status).sentence == f"{N1} did not respond in time"
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_peers_say_why_a_late_node_should_not_lead_while_they_hear_it(is_paused: bool) -> None:
+    status, _ = Nodes({1: inf}, is_paused, first_says="it is short of CPU").status()
+    assert status.nodes[0].unfit_reason == (None if is_paused else "it is short of CPU")
 
 
 def test_a_node_that_has_just_been_paused_is_down_after_a_second() -> None:
@@ -158,3 +169,11 @@ def test_the_dashboard_names_the_node_and_its_links_and_logs_the_change() -> Non
         ("up", []),
         ("up", []),
     ]
+
+
+async def test_a_port_that_accepts_connections_is_not_called_unreachable() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        async with AsyncClient(address) as kv:
+            with pytest.raises(Unavailable, match=f"connected to {address}, but no node responded"):
+                await kv.status(timeout_s=2.5)

@@ -267,6 +267,7 @@ def test_probes_use_a_field_that_nodes_of_54ac6a3_ignore() -> None:
     figures = {ReplicaId(3): LinkFigures(0.3, 0.0, is_cut=True)}
     probe = LinkProbe(ME, PEER, 9, 1.5, 0.25, 10, 20, True, figures, 2000, True)
     probe.cpu, probe.has_backlog = CpuFigures(0.025, 0.0), True
+    probe.paused_groups, probe.unfit_reason = (GroupId(3),), "its disk is slow"
     sent = encode_round(ME, PEER, HANDSHAKE, [(META_GROUP, probe)])
     assert not sent.messages, "older nodes refuse unknown message kinds"
     assert sent.ByteSize() > 2000

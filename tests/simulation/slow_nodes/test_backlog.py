@@ -1,5 +1,6 @@
 """A replica that falls behind a bulk load stays within its memory, and nobody counts on it."""
 
+from collections import Counter
 from contextlib import contextmanager, suppress
 from itertools import cycle
 
@@ -7,9 +8,12 @@ import pytest
 
 from kvstore import KVStoreError
 from kvstore.client.admin.health import describe_survival
+from kvstore.cluster.raft.messages import AppendRequest
 from kvstore.metrics.survival import count_at_risk
 from kvstore.node.settings import memory
 from kvstore.replica.apply_queue import ApplyQueue
+from kvstore.replica.host import Host
+from kvstore.replica.log.log_store import LogStore
 from tests.simulation.slow_nodes.trial import keys_of
 from tests.simulation.survival.operator import an_operator
 
@@ -58,6 +62,28 @@ def test_a_follower_that_is_short_of_cpu_is_bounded_and_not_counted_on(monkeypat
         operator.load.cancel()
         operator.site.wait(5)
         assert describe_survival(operator.status()) == SURVIVES
+
+
+def test_a_follower_with_a_backlog_is_sent_each_entry_about_once(monkeypatch):
+    def count_received(host, sender, messages):
+        if slow and host is slow.host:
+            requests = [each for _, each in messages if isinstance(each, AppendRequest)]
+            sizes["received"] += sum(len(e.data) for each in requests for e in each.entries)
+        receive(host, sender, messages)
+
+    def count_stored(log, entries):
+        if slow and any(log is each.log for each in slow.host.replicas.values()):
+            sizes["stored"] += sum(len(each.data) for each in entries)
+        append(log, entries)
+
+    sizes, receive, append, slow = Counter(), Host.receive, LogStore.append, None
+    monkeypatch.setattr(Host, "receive", count_received)
+    monkeypatch.setattr(LogStore, "append", count_stored)
+    with a_bulk_load(monkeypatch) as operator:
+        slow = operator.site.machines[0]
+        slow.cpu.share = 0.02
+        operator.site.wait(6)
+        assert 2 * LOGS_BYTES < sizes["stored"] <= sizes["received"] < 1.2 * sizes["stored"]
 
 
 @pytest.mark.parametrize(

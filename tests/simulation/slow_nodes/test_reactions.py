@@ -1,48 +1,107 @@
-"""An automatic reaction must beat doing nothing, also beside a second fault."""
+"""An automatic reaction must beat its alternatives, also beside a second fault."""
 
+from collections import Counter
 from dataclasses import replace
-from statistics import median
 
 import pytest
 
+from kvstore.cli.admin.nodes import waiting_reasons
 from tests.simulation.slow_nodes.trial import Fault, Scenario, draw, run
 
 TRANSFER_S = 1.5
 """Room for one ordinary transfer: until it expires, an election, and the clients' next retry."""
+SLOWER_FACTOR = 2
+LATENCY_MARGIN_S = 0.02
 REPEATS = 8
 SEEDS = [pytest.param(seed, marks=[pytest.mark.chaos] * (seed >= 1)) for seed in range(300)]
 
 
-def figures(scenario, *, reacts):
-    outcome = run(scenario, reacts=reacts)
+def outages(own, other, margin_s=TRANSFER_S):
+    """Returns by how much `own` has more failures than `other`, and longer gaps."""
     return {
-        "failed reads": outcome.reads.failed,
-        "failed writes": outcome.writes.failed,
-        "longest gap in reads": outcome.reads.gap_s,
-        "longest gap in writes": outcome.writes.gap_s,
+        "failed reads": own.reads.failed - other.reads.failed,
+        "failed writes": own.writes.failed - other.writes.failed,
+        "longest gap in reads": own.reads.gap_s - other.reads.gap_s - margin_s,
+        "longest gap in writes": own.writes.gap_s - other.writes.gap_s - margin_s,
     }
 
 
-def losses(scenario):
-    """Returns by how much each figure is worse with the reaction, beyond one transfer."""
-    reacting, passive = figures(scenario, reacts=True), figures(scenario, reacts=False)
-    return {name: reacting[name] - passive[name] - TRANSFER_S * ("gap" in name) for name in passive}
+def delay_s(own, other):
+    """Returns by how much the calls of the service `own` are slower than `other` allows."""
+    return own.latency_s - SLOWER_FACTOR * other.latency_s - LATENCY_MARGIN_S
 
 
-def assert_reaction_beats_nothing(scenario):
-    """After the first transfer, the two runs lose different packets and draw different election
+def delays(own, other):
+    return {
+        "latency of reads": delay_s(own.reads, other.reads),
+        "latency of writes": delay_s(own.writes, other.writes),
+    }
+
+
+def losses_to_doing_nothing(scenario, own):
+    passive = run(scenario, "never") if own.handovers else own
+    return outages(own, passive) | delays(own, passive)
+
+
+def losses_to_always_handing_over(scenario, own):
+    """A slow node may keep its leaders only if a handover would gain nothing, or cost an outage."""
+    if not (own.status and any(node.unfit_reason and node.leads for node in own.status.nodes)):
+        return {}
+    eager = run(scenario, "always")
+    return delays(own, eager) if max(outages(eager, own).values()) <= 0 else {}
+
+
+def losses_to_killing_the_slow_node(scenario, own):
+    """Any replica serves session and stale reads, so a slow one is worse than none."""
+    faults = [Fault("kill", each.node, after_s=each.after_s) for each in scenario.faults]
+    if scenario.reads == "linearizable" or [each.kind for each in scenario.faults] != ["slow CPU"]:
+        return {}
+    without = run(replace(scenario, faults=tuple(faults)))
+    return {"latency of reads": delay_s(own.reads, without.reads)}
+
+
+def assert_no_loss(losses, scenario, own):
+    """After the first transfer, two runs lose different packets and draw different election
     timeouts. So a loss counts only if the same faults repeat it in most other seeds."""
-    runs = [losses(scenario)]
-    if max(runs[0].values()) > 0:
-        runs += [losses(replace(scenario, seed=1000 + each)) for each in range(REPEATS)]
-    worse = [name for name in runs[0] if median(each[name] for each in runs) > 0]
-    assert not worse, (scenario, runs)
+    runs = [losses(scenario, own)]
+    suspected = [name for name, loss in runs[0].items() if loss > 0]
+    for seed in range(1000, 1000 + REPEATS):
+        if not suspected:
+            return
+        other = replace(scenario, seed=seed)
+        runs.append(losses(other, run(other)))
+        cleared = Counter(name for each in runs for name in suspected if each.get(name, 0) <= 0)
+        suspected = [name for name in suspected if cleared[name] <= REPEATS // 2]
+    assert not suspected, (losses.__name__, scenario, runs)
 
 
-@pytest.mark.timeout(600)
+def assert_change_is_made_or_explained(scenario, outcome):
+    shape = outcome.status and outcome.status.shape
+    if not (scenario.change and shape):
+        return
+    name = f"n{scenario.nodes + 1}"
+    if name in shape.nodes and not shape.nodes[name].partitions:
+        assert [each.kind for each in scenario.faults] not in (["slow CPU"], ["slow disk"]), shape
+        has_reason = any(name in each for each in waiting_reasons(shape))
+        assert has_reason or shape.moves, shape
+    if shape.is_settled:
+        assert not any(node.is_draining and node.partitions for node in shape.nodes.values())
+    if shape.is_settled and name in shape.nodes:  # as many nodes as partitions
+        assert len(set(outcome.preferred_leaders)) == len(shape.nodes)
+
+
+def assert_reaction_is_the_best(scenario):
+    own = run(scenario)
+    assert_change_is_made_or_explained(scenario, own)
+    assert_no_loss(losses_to_doing_nothing, scenario, own)
+    assert_no_loss(losses_to_always_handing_over, scenario, own)
+    assert_no_loss(losses_to_killing_the_slow_node, scenario, own)
+
+
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_reaction_beats_doing_nothing(seed):
-    assert_reaction_beats_nothing(draw(seed))
+    assert_reaction_is_the_best(draw(seed))
 
 
 @pytest.mark.parametrize(
@@ -63,7 +122,16 @@ def test_a_reaction_beats_doing_nothing(seed):
     ],
 )
 def test_a_slow_disk_beside_another_fault_is_no_worse_for_the_reaction(faults):
-    assert_reaction_beats_nothing(Scenario(1, 3, is_busy=True, faults=faults))
+    scenario = Scenario(1, 3, is_busy=True, faults=faults)
+    assert_no_loss(losses_to_doing_nothing, scenario, run(scenario))
+
+
+@pytest.mark.parametrize("sync_s", [0.2, pytest.param(1.0, marks=pytest.mark.chaos)])
+def test_a_slow_disk_keeps_no_leader_on_a_distant_node(sync_s):
+    faults = (Fault("slow disk", 1, sync_s), Fault("distant link", 0, 0.15, after_s=8))
+    outcome = run(Scenario(1, 3, is_busy=True, faults=faults))
+    assert [node.leads for node in outcome.status.nodes[:2]] == [0, 0]
+    assert (outcome.reads.failed, outcome.reads.latency_s < 0.02) == (0, True)
 
 
 @pytest.mark.parametrize(
@@ -71,5 +139,5 @@ def test_a_slow_disk_beside_another_fault_is_no_worse_for_the_reaction(faults):
 )
 def test_the_reaction_to_a_single_fault_serves_more_writes(fault):
     scenario = Scenario(1, 3, is_busy=True, faults=(fault,))
-    reacting, passive = run(scenario, reacts=True), run(scenario, reacts=False)
+    reacting, passive = run(scenario), run(scenario, "never")
     assert reacting.writes.served > 1.1 * passive.writes.served

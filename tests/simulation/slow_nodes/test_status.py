@@ -1,0 +1,60 @@
+"""The status describes nodes that are too slow to respond in the usual time."""
+
+import pytest
+
+from kvstore import Unavailable
+from kvstore.cli.admin.nodes import unsettled_reasons
+from tests.simulation.slow_nodes.trial import keys_of, write_in_turn
+from tests.simulation.survival.operator import an_operator
+
+
+def delay_responses(site, program, machines, delay_s):
+    for machine in machines:
+        site.cluster.network.impair((machine.name, program.name), added_delay_s=delay_s)
+
+
+def test_peers_name_the_trouble_of_a_node_that_responds_too_late():
+    with an_operator("abc", commit_log_segment_bytes=1 << 20) as operator:
+        site, writer = operator.site, operator.site.program()
+        operator.settle()
+        writer.start(write_in_turn(writer.kv, keys_of(4), pause_s=0.02))
+        site.machines[1].cpu.share = 0.01
+        site.wait(8)
+        delay_responses(site, operator.admin, site.machines[1:2], 60)
+        slow = operator.status().nodes[1]
+        assert (slow.is_reachable, slow.is_heard) == (False, True)
+        assert slow.unfit_reason.startswith("it is short of CPU")
+
+
+def test_nodes_that_are_all_slow_are_not_called_unreachable_and_respond_if_given_time():
+    with an_operator("abc") as operator:
+        operator.settle()
+        delay_responses(operator.site, operator.admin, operator.site.machines, 3)
+        with pytest.raises(Unavailable, match="may be overloaded or paused; try a longer timeout"):
+            operator.admin.run(operator.kv.status(timeout_s=2))
+        assert operator.status().is_healthy
+
+
+def test_an_unsettled_cluster_always_says_what_it_waits_for():
+    with an_operator("abc") as operator:
+        operator.settle()
+        follower = next(
+            m for m in operator.site.machines if m.name != operator.status().meta.leader
+        )
+        follower.kill()
+        operator.site.wait(3)
+        operator.join("d")
+        for _ in range(30):
+            operator.site.wait(0.2)
+            status = operator.status()
+            assert unsettled_reasons(status, status.shape)
+        reasons = unsettled_reasons(status, status.shape)
+        assert reasons == [
+            f"{follower.name}: partition 0 moves to n4 once {follower.name} responds"
+        ]
+        follower.start()
+        status = operator.settle()
+        assert (unsettled_reasons(status, status.shape), status.shape.nodes["n4"].partitions) == (
+            [],
+            3,
+        )
