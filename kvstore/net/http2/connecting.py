@@ -198,6 +198,8 @@ async def _open_any(
     reason, causes = "; ".join(problems), set(problems.values())
     if ConnectionRefusedError in causes:
         raise ConnectionRefusedError(reason)
+    if NoHandshake in causes:
+        raise NoHandshake(reason)
     raise TimeoutError(reason) if causes == {TimeoutError} else ConnectionError(reason)
 
 
