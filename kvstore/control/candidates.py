@@ -63,22 +63,26 @@ def _helps_successor(host: Host, peer: ReplicaId, successor: ReplicaId) -> bool:
     ):
         return False
     if links.is_unfit and not probe.is_unfit:
-        # However slow its disk is, the peer confirms reads at once. Either node can elect.
-        return any(_votes_promptly(host, voter, successor) for voter in (peer, links.me))
+        # However slow its disk is, the peer confirms reads at once. Either node's vote will do, but
+        # the order to campaign must cross this node's bad link first.
+        peer_votes = _votes_promptly(host, peer, successor, 1)
+        return peer_votes or _votes_promptly(host, links.me, successor, 1.5)
     return (
-        _votes_promptly(host, peer, links.me)
+        _votes_promptly(host, peer, links.me, 1)
         and not _can_vote_in_time(host, links.me)
         and SLOWER_FACTOR * _sync_s(host, peer) < _sync_s(host, links.me)
     )
 
 
-def _votes_promptly(host: Host, voter: ReplicaId, candidate: ReplicaId) -> bool:
-    """Returns whether the link and the disk of `voter` let its vote reach `candidate` in time."""
+def _votes_promptly(host: Host, voter: ReplicaId, candidate: ReplicaId, round_trips: float) -> bool:
+    """Returns whether the disk of `voter`, and so many `round_trips` over its link, let its vote
+    reach `candidate` in time."""
     links = host.links
-    link = links.figures(candidate, voter)
+    link, back = links.figures(candidate, voter), links.figures(voter, candidate)
+    travel_s = round_trips * max(link.round_trip_s, back.round_trip_s)
     return (
         link.stalled_s < STALLED_PERIODS_MIN * links.period_s
-        and link.round_trip_s + 2 * _sync_s(host, voter) < links.period_s
+        and travel_s + 2 * _sync_s(host, voter) < links.period_s
     )
 
 
