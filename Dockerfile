@@ -43,6 +43,7 @@ ENV PATH=/opt/kvstore/bin:$PATH PYTHONUNBUFFERED=1
 
 # A numeric id, so that Kubernetes can verify runAsNonRoot.
 USER 10001:10001
+# Mount your volume here. A node refuses to start empty if this one hides yours at /var/lib/kvstore.
 VOLUME /var/lib/kvstore/data
 ENV KVSTORE_DATA_DIR=/var/lib/kvstore/data KVSTORE_LISTEN=0.0.0.0:7001
 EXPOSE 7001

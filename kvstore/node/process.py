@@ -19,6 +19,7 @@ from kvstore.client.transport.channel import DirectChannel
 from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.metrics.endpoint import MonitoringEndpoint
 from kvstore.net.http2.traffic import TRAFFIC
+from kvstore.node.datadir.hidden_volume import check_for_hidden_volume
 from kvstore.node.datadir.privacy import make_private
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.lifecycle import PLANNED_RESTARTS, RESTARTS_IN_PROCESS, exit_error, start_node
@@ -122,6 +123,7 @@ async def serve(
 
     Without `certificates`, connections are not encrypted. Without `spans`, tracing is off.
     """
+    warnings = _warnings(settings, certificates)
     loop = asyncio.get_running_loop()
     stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -142,6 +144,7 @@ async def serve(
         loop,
         clock,
         settings.peer_routes,
+        warnings=warnings,
         spans=spans,
         open_engine=open_engine,
         requests_bytes=memory.requests_bytes,
@@ -155,7 +158,6 @@ async def serve(
             dependencies = partial(
                 dependencies,
                 certificates.credentials,
-                certificates.warnings,
                 certificate_expiries=certificates.expiries,
             )
             cleanup.callback(loop.create_task(certificates.run()).cancel)
@@ -168,6 +170,20 @@ async def serve(
             code = await _run_node_once(settings, dependencies(), stop_task, endpoint)
             if code is not None:
                 return code
+
+
+def _warnings(
+    settings: NodeSettings, certificates: CertificateMonitor | None
+) -> Callable[[], Sequence[str]]:
+    """Returns the source of the process's warnings, for the status.
+
+    Raises ConfigurationError if the node would start empty on a volume that hides the user's.
+    """
+    lasting = []
+    if reason := check_for_hidden_volume(settings.data_dir):
+        _log.error("the data will be lost with this container", reason=reason)
+        lasting.append(reason)
+    return lambda: [*lasting, *(certificates.warnings() if certificates else ())]
 
 
 def _reload(certificates: CertificateMonitor | None) -> None:
