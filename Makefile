@@ -49,7 +49,7 @@ MUTANTS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-slow-nodes chaos-storage simulate mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-slow-nodes chaos-storage simulate mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -158,6 +158,9 @@ chaos-slow-nodes: $(READY_DEV) ## Compare the reactions to slow nodes with doing
 
 chaos-docker: $(READY) ## Inject faults into a cluster of containers and check the history (2 minutes; needs Docker; CHAOS=)
 	$(BIN)/kvstore chaos --compose docker-compose.yml $(CHAOS)
+
+chaos-compose: $(READY_TEST) ## End chaos runs in every way beside a user's project, with Compose 1.29 and 2 (25 minutes; needs Docker or root)
+	tests/docker/compose_check.sh $(BIN)/python -m pytest tests/docker -m chaos
 
 chaos-zones: $(COMPILED_READY) ## Inject lasting faults into nine hosts in three zones, with TLS and a Redis gateway (20 minutes; needs root)
 	$(RUN_COMPILED) kvstore chaos --network namespaces --nodes 9 --zones 3 --round-trip 40ms --secure --redis --duration 20m

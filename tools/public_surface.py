@@ -21,7 +21,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, Final
 
-import yaml  # type: ignore[import-untyped]
+import yaml
 
 import kvstore
 import kvstore.local

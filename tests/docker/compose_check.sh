@@ -3,7 +3,10 @@
 # gateways and the backup, moves it to another network, upgrades it under load, removes a node, turns
 # on TLS, and deletes everything. Also kills and pauses containers, and runs `kvstore chaos` beside them.
 #
-# Takes some seven minutes, and longer where Docker and the base images have to be made first.
+# Then it runs a sample of the tests in this folder. Given a command, it only prepares the engine, the
+# image and both versions of Compose, and runs that command instead, as `make chaos-compose` does.
+#
+# Takes some ten minutes, and longer where Docker and the base images have to be made first.
 # KVSTORE_FORM=compiled checks the compiled image, which takes five minutes more.
 # KVSTORE_NET and OTHER_NET choose its two networks. The checkout's own .env is not used.
 #
@@ -112,6 +115,18 @@ make_image() {
     docker build --quiet --tag kvstore:check ${arguments[@]+"${arguments[@]}"} .
 }
 
+# Debian has only Compose 1.29. The tests use this one beside it.
+get_compose_2() {
+    local prefix=$checkout/build/compose-2
+    docker compose version >/dev/null 2>&1 && return
+    if [ -x "$prefix/bin/docker-compose" ] || timeout 300 micromamba create --yes --quiet \
+        --prefix "$prefix" --override-channels --channel conda-forge 'docker-compose=2' </dev/null; then
+        export DOCKER_TEST_COMPOSE_2=$prefix/bin/docker-compose
+    else
+        echo "SKIPPED: the tests with Compose 2: micromamba could not install it"
+    fi
+}
+
 # Makes the next build of the scratch project give a new image, as a new release would.
 release() { printf 'FROM kvstore:check\nLABEL release=%s\n' "$1" >Dockerfile; }
 
@@ -205,11 +220,17 @@ outside() { setpriv --regid="$outside_group" --clear-groups "$@"; }
 
 get_engine
 have_compose || { [ "$(id -u)" -eq 0 ] && install docker-compose || skip "there is no docker-compose"; }
-[ -n "${KVSTORE:-}" ] || make --silent .venv/.ready
+[ -n "${KVSTORE:-}" ] || make --silent .venv/.ready-test
 compose_command=(docker compose)
 docker compose version >/dev/null 2>&1 || compose_command=(docker-compose)
 get_base_images
 make_image
+get_compose_2
+export DOCKER_TEST_IMAGE=kvstore:check
+if [ $# -gt 0 ]; then
+    "$@"
+    exit
+fi
 
 say "writing to the volume under another user id"
 docker run --rm --network none --user 1000620000 --entrypoint touch kvstore:check /var/lib/kvstore/data/x
@@ -312,15 +333,13 @@ chaos=(env -u KVSTORE_ENDPOINTS -u KVSTORE_TIMEOUT "$kvstore" chaos --compose do
 of_chaos=(--quiet --filter "name=kvstore-chaos-$$-")
 chaos_is_gone() {
     [ -z "$(docker ps --all "${of_chaos[@]}"; docker volume ls "${of_chaos[@]}"
-        docker images --quiet "kvstore-chaos:$$-*")" ]
+        docker images --quiet "kvstore-chaos-$$-*")" ]
 }
 refused=$("${chaos[@]}" --nodes 5 2>&1) && expect refused "$refused"
 [[ $refused == *"docker-compose.yml has 3"* ]]
 sed "/^volumes:/,\$s/^  n1:/& {name: ${COMPOSE_PROJECT_NAME}_n1}/" docker-compose.yml >named.yml
-refused=$("${chaos[@]}" --compose named.yml 2>&1) && expect refused "$refused"
-[[ $refused == *"your volume ${COMPOSE_PROJECT_NAME}_n1"* ]]
-outside "${chaos[@]}" --duration 5 --rate 100 --workload register,counter --report "$scratch/chaos" |
-    tee "$scratch/chaos.out"
+outside "${chaos[@]}" --compose named.yml --duration 5 --rate 100 --workload register,counter \
+    --report "$scratch/chaos" | tee "$scratch/chaos.out"
 grep -q '^  faults: .* leader-kill' "$scratch/chaos.out"
 for node in n1 n2 n3; do grep -q "$node" "$scratch/chaos/logs/$node.log"; done
 chaos_is_gone
@@ -370,3 +389,8 @@ expect "more-1 more-2 n1 n2 n3" "$(kvstore nodes | grep -v silent | cut -d ' ' -
 follow containers.md "Delete everything"
 expect "" "$(docker ps --all --quiet "${of_project[@]}"; docker volume ls --quiet "${of_project[@]}")"
 say "the compose cluster holds"
+
+say "running chaos beside a user's project, and a node on a hidden volume"
+sample='hidden_volume or compose2 and (without_a_build or another_service or only_the_image)'
+sample+=' or down-compose2 and (passes or fails or building-ctrl_c] or paused-killed)'
+(cd "$checkout" && "${kvstore%/*}/python" -m pytest tests/docker -m chaos -k "$sample")

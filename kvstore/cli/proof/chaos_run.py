@@ -26,7 +26,7 @@ from kvstore.console.printing import print_message, write_json, write_line
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.watchdog import Watchdog
 from kvstore.proof.chaos import NetworkKind
-from kvstore.proof.chaos.compose.compose_target import IMAGE_VARIABLE, ComposeTarget
+from kvstore.proof.chaos.compose.compose_target import ComposeTarget
 from kvstore.proof.chaos.faults import describe_skipped_kinds, parse_fault_kinds, select_fault_kinds
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.leftovers import removed_on_failure
@@ -59,8 +59,6 @@ def run_chaos(args: Namespace, options: Options) -> int:
     folder = _report_folder(args)
     print_message(f"seed {args.seed}; the report will be in {folder}")
     omissions = describe_omissions(args, target, kinds)
-    for sentence in omissions:
-        print_message(sentence)
     plan = ChaosPlan(
         command=tuple(reproduce_command(args, names, kinds)),
         version=version("kvstore"),
@@ -159,11 +157,8 @@ def describe_omissions(
         sentences.append(f"using {args.nodes} of --zones {args.zones}: each zone needs a node")
     if isinstance(target, ComposeTarget) and _typed(args, "partitions"):
         sentences.append("ignoring --partitions: the compose file determines their number")
-    if isinstance(target, ComposeTarget) and not target.has_own_image:
-        sentences.append(
-            "not rebuilding the image, because that would replace yours: to test the current"
-            f" source, write image: ${{{IMAGE_VARIABLE}:-kvstore}} in {args.compose}"
-        )
+    if isinstance(target, ComposeTarget):
+        sentences += target.project.omissions()
     brief = [kind.name for kind in kinds if not kind.can_last]
     if args.fault_duration is not None and not kinds:
         sentences.append("ignoring --fault-duration: the run injects no faults")
@@ -283,16 +278,17 @@ async def reporting_progress(run: ChaosRun) -> AsyncIterator[None]:
 
 
 async def _print_progress(run: ChaosRun) -> None:
-    """Prints a line for each phase and fault, and every few seconds in between."""
+    """Prints a line for each phase and fault, and new counts every few seconds in between."""
     printed, at_s = "", 0.0
     while True:
         await asyncio.sleep(_POLL_S)
         activity = (
             run.rounds.current_fault
             if run.rounds is not None and run.rounds.current_fault
-            else run.phase
+            else run.target.activity or run.phase
         )
-        if activity != printed or time.monotonic() >= at_s + _LINE_EVERY_S:
+        has_new_counts = run.recorder.operations and time.monotonic() >= at_s + _LINE_EVERY_S
+        if activity != printed or has_new_counts:
             printed, at_s = activity, time.monotonic()
             print_message(f"{activity}{_describe_progress(run)}")
 

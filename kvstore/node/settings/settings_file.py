@@ -14,11 +14,16 @@ from kvstore.small_files import read_small_file
 def read_settings(path: Path) -> dict[str, Any]:
     """Returns the settings in the file at `path`, by name. Raises ConfigurationError."""
     try:
-        data = read_small_file(path)
-        # UTF-8 or UTF-16, with a byte-order mark or without: TOML begins with ASCII, as JSON does.
-        found = tomllib.loads(data.decode(json.detect_encoding(data)))
+        return parse_settings(read_small_file(path), str(path))
     except OSError as problem:
         raise ConfigurationError(f"config file {path}: {problem.strerror}") from problem
+
+
+def parse_settings(data: bytes, path: str) -> dict[str, Any]:
+    """Returns the settings in `data`, the content of the file `path`. Raises ConfigurationError."""
+    try:
+        # UTF-8 or UTF-16, with a byte-order mark or without: TOML begins with ASCII, as JSON does.
+        found = tomllib.loads(data.decode(json.detect_encoding(data)))
     except UnicodeDecodeError as problem:
         raise ConfigurationError(f"config file {path} is not UTF-8: save it as UTF-8") from problem
     except tomllib.TOMLDecodeError as problem:

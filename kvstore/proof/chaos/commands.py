@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -20,6 +21,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _TIMEOUT_S: Final = 20.0
+_POLL_S: Final = 0.05
 _REQUIRED_COMMANDS: Final = ("ip", "iptables", "iptables-restore")
 _DEAD_STATES: Final = ("Z", "X")
 """The states of a dead process in /proc/PID/stat, after the command name in parentheses."""
@@ -44,15 +46,13 @@ def run_command(
     timeout_s: float,
     *,
     display_name: str,
-    is_interruptible: bool = True,
     stdin: str | None = None,
     environment: Mapping[str, str] | None = None,
 ) -> str:
     """Runs `command` and returns its output.
 
     On a failure or timeout, raises Unavailable with `display_name` as the command's name and its
-    last line of output. Unless `is_interruptible` is set, the command finishes even if the user
-    presses Ctrl-C.
+    last line of output. The command finishes even if the user presses Ctrl-C.
     """
     try:
         done = subprocess.run(  # noqa: S603 - no shell, and nothing of it comes from a network
@@ -63,14 +63,53 @@ def run_command(
             input=stdin,
             text=True,
             timeout=timeout_s,
-            start_new_session=not is_interruptible,
+            start_new_session=True,
         )
     except (OSError, subprocess.TimeoutExpired) as problem:
         raise Unavailable(f"{display_name} failed: {problem}") from problem
     if done.returncode != 0:
-        last = (done.stderr.strip() or done.stdout.strip() or "no output").splitlines()[-1]
-        raise Unavailable(f"{display_name} failed: {last}")
+        raise Unavailable(f"{display_name} failed: {last_line(done.stderr.strip() or done.stdout)}")
     return done.stdout
+
+
+def run_logged(
+    command: Sequence[str],
+    log: Path,
+    timeout_s: float,
+    *,
+    display_name: str,
+    environment: Mapping[str, str] | None = None,
+    should_stop: Callable[[], bool] = bool,
+) -> None:
+    """Runs `command`, and appends its output to `log`. Raises Unavailable as `run_command` does.
+
+    Kills the command and its children at the timeout, or once `should_stop` returns True.
+    """
+    deadline_s = time.monotonic() + timeout_s
+    with (
+        log.open("ab") as output,
+        subprocess.Popen(  # noqa: S603 - no shell
+            command,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        ) as process,
+    ):
+        while process.poll() is None:
+            if should_stop() or time.monotonic() > deadline_s:
+                os.killpg(process.pid, signal.SIGKILL)
+                why = "was interrupted" if should_stop() else f"took over {timeout_s:.0f} s"
+                raise Unavailable(f"{display_name} {why}")
+            time.sleep(_POLL_S)
+    if process.returncode != 0:
+        raise Unavailable(f"{display_name} failed: {last_line(log.read_text(errors='replace'))}")
+
+
+def last_line(output: str) -> str:
+    """Returns the last line of a command's output that is not blank."""
+    return (output.strip() or "no output").splitlines()[-1]
 
 
 def why_namespaces_unavailable() -> str | None:
@@ -96,7 +135,6 @@ def run(command: Sequence[str], stdin: str | None = None) -> str:
         command,
         _TIMEOUT_S,
         display_name=f"`{' '.join(command)}`",
-        is_interruptible=False,
         stdin=stdin,
     )
 

@@ -22,6 +22,7 @@ from kvstore.local import LocalCluster, ProcessState
 from kvstore.local.state import LOG_FILE
 from kvstore.local.watchdog import Watchdog
 from kvstore.proof.chaos.commands import run_command
+from kvstore.proof.chaos.compose.removal import remove_project
 from kvstore.proof.chaos.hosts.network import remove_network
 
 LOGS_FOLDER: Final = "logs"
@@ -44,7 +45,9 @@ class Leftovers:
     own_cluster: str | None = None
     """The folder of a local cluster that the run has started. Its logs are kept."""
     commands: Sequence[Sequence[str]] = ()
-    """Commands that remove mounts or containers. A loop device disappears with its mount."""
+    """Commands that remove mounts. A loop device disappears with its mount."""
+    compose_project: Sequence[str] | None = None
+    """The name of the run's Compose project, and the folder of its files."""
     network_pid: int | None = None
     """The pid in the names of the run's network namespaces."""
     folders: Sequence[str] = ()
@@ -63,7 +66,11 @@ class Leftovers:
             _keep_logs(Path(self.own_cluster))
         for command in self.commands:
             with _KEEP_GOING:
-                run_command(command, _TIMEOUT_S, display_name=command[0], is_interruptible=False)
+                run_command(command, _TIMEOUT_S, display_name=command[0])
+        if self.compose_project is not None:
+            name, files = self.compose_project
+            with _KEEP_GOING:
+                remove_project(name, Path(files))
         if self.network_pid is not None:
             with _KEEP_GOING:
                 remove_network(self.network_pid)

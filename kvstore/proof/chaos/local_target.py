@@ -30,7 +30,12 @@ from kvstore.proof.chaos.slow_reads import (
     unused_library_folder,
     why_reads_cannot_be_slowed,
 )
-from kvstore.proof.chaos.target import ELECTION_TIMEOUT_MS_DEFAULT, ClockMove, ClusterPart
+from kvstore.proof.chaos.target import (
+    ELECTION_TIMEOUT_MS_DEFAULT,
+    START_S_MAX,
+    ClockMove,
+    ClusterPart,
+)
 from kvstore.security import certificates
 from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import Tls, TlsCredentials
@@ -166,6 +171,7 @@ class LocalTarget(ProcessTarget):
             node_settings=self._node_settings(has_clock_files=has_clock_files),
             places=places,
             secure=self._is_secure or None,
+            ready_timeout_s=START_S_MAX,
         )
         await in_thread(self._cluster.up)
         if self.tls is not None:

@@ -13,8 +13,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+from kvstore.client import AsyncClient
 from kvstore.durable import write_durably
-from kvstore.errors import KVStoreError
+from kvstore.errors import KVStoreError, Unavailable
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.leftovers import LOGS_FOLDER, Leftovers
 from kvstore.proof.chaos.load import ChaosLoad, create_workload
@@ -22,7 +23,7 @@ from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.redis_load import RedisWorkload
 from kvstore.proof.chaos.rounds import FaultRunner
 from kvstore.proof.chaos.schedule import draw_rounds
-from kvstore.proof.chaos.target import ChaosTarget
+from kvstore.proof.chaos.target import START_S_MAX, ChaosTarget
 from kvstore.proof.chaos.users import ChaosUsers
 from kvstore.proof.chaos.watcher import LeaderMonitor, RecoveryProber, probe_keys
 from kvstore.proof.judge.operation import OpOutcome
@@ -31,6 +32,8 @@ from kvstore.proof.workloads.service import ServiceProber
 
 RUN_FILE: Final = "run.json"
 FORMAT: Final = 1
+_SHARED_CLUSTER_S: Final = 30.0
+_START_POLL_S: Final = 2.0
 _READ_BACK_S: Final = 120.0
 _READ_BACK_INTERRUPTED_S: Final = 15.0
 _FLUSH_EVERY_S: Final = 1.0
@@ -105,6 +108,7 @@ class ChaosRun:
         """Ends the run early. The active fault is healed, and the recordings are kept."""
         self.outcome.interrupted = True
         self._stop.set()
+        self.target.interrupt()
 
     @property
     def is_stopping(self) -> bool:
@@ -153,6 +157,11 @@ class ChaosRun:
         """Starts the clients and monitors, injects the faults, and reads all keys back."""
         plan, target = self.plan, self.target
         async with AsyncExitStack() as stack:
+            # The observer bypasses the faults of a proxy.
+            observer = await stack.enter_async_context(target.client())
+            partitions = await self._wait_for_partitions(observer)
+            if partitions is None:
+                return
             self.phase = "preparing"
             users = await self._open_users()
             load = ChaosLoad(
@@ -166,10 +175,7 @@ class ChaosRun:
                 tls=target.tls,
                 token_of=(lambda _number: target.token) if users is None else users.token_of,
             )
-            # The observer bypasses the faults of a proxy.
-            observer = await stack.enter_async_context(target.client())
             watcher = self.watcher = LeaderMonitor(observer, self.recorder)
-            partitions = len((await observer.cluster_map(timeout_s=30.0)).partitions)
             prober = RecoveryProber(
                 await stack.enter_async_context(load.client()),
                 probe_keys(plan.prefix, partitions),
@@ -212,6 +218,30 @@ class ChaosRun:
                     f"leaders were elected {watcher.needless_elections} times while no fault was"
                     " active"
                 )
+
+    async def _wait_for_partitions(self, observer: AsyncClient) -> int | None:
+        """Waits until the cluster responds, and returns its number of partitions.
+
+        Returns None, with the trouble in the outcome, if the run's own nodes do not start. Raises
+        Unavailable if the user's cluster does not respond, or the run is stopped first.
+        """
+        if self.target.is_shared:
+            return len((await observer.cluster_map(timeout_s=_SHARED_CLUSTER_S)).partitions)
+        began_s = time.monotonic()
+        while self.outcome.trouble is None:
+            waited_s = time.monotonic() - began_s
+            try:
+                # Nodes on a busy machine are slow, not dead.
+                timeout_s = max(_START_POLL_S, waited_s / 10)
+                return len((await observer.cluster_map(timeout_s=timeout_s)).partitions)
+            except Unavailable as problem:
+                if self.is_stopping:
+                    raise
+                self.outcome.trouble = await self.target.describe_crashed_node()
+                if waited_s > START_S_MAX and self.outcome.trouble is None:
+                    late = f"the cluster did not start within {START_S_MAX:.0f} s: {problem}"
+                    self.outcome.trouble = late
+        return None
 
     async def _open_workloads(self, stack: AsyncExitStack) -> list[Workload]:
         """Returns the workloads of the plan, and starts a Redis gateway if it has one."""

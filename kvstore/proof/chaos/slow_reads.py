@@ -88,7 +88,7 @@ class SlowDisks:
         self._library = self._folder / "slow_reads.so"
         command = ("cc", "-O2", "-shared", "-fPIC", "-o", str(self._library), str(_SOURCE), "-ldl")
         try:
-            run_command(command, _COMPILE_TIMEOUT_S, display_name="cc", is_interruptible=False)
+            run_command(command, _COMPILE_TIMEOUT_S, display_name="cc")
         except Unavailable as problem:
             self.remove()
             raise ConfigurationError(

@@ -18,6 +18,8 @@ from kvstore.security.tls import Tls
 
 ELECTION_TIMEOUT_MS_DEFAULT: Final = 1200
 """The default maximum election timeout of nodes (`--election-timeout-ms`)."""
+START_S_MAX: Final = 300.0
+"""How long a run waits for its nodes to start, as long as none of them exits."""
 
 
 @unique
@@ -96,6 +98,8 @@ class ChaosTarget(ABC):
         """The names of the nodes, known after `open`."""
         self.mesh: Mesh | None = None
         """The network between the nodes, or None if it cannot be broken."""
+        self.activity = ""
+        """A long step of `open` that is under way, such as a build."""
 
     @property
     @abstractmethod
@@ -137,6 +141,9 @@ class ChaosTarget(ABC):
         A target that owns its cluster starts it, with its data in `folder`. The folder is created
         here and removed by `close`.
         """
+
+    def interrupt(self) -> None:  # noqa: B027 - most targets open within seconds
+        """Asks a long step of `open` to end early, which then raises Unavailable."""
 
     @abstractmethod
     async def close(self) -> None:

@@ -9,12 +9,13 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from kvstore.cli.options import Output
 from kvstore.cli.proof import chaos_run
-from kvstore.errors import OutcomeUnknown, TransactionConflict
+from kvstore.errors import OutcomeUnknown, TransactionConflict, Unavailable
 from kvstore.proof.chaos.faults.processes import Kill
 from kvstore.proof.chaos.run import ChaosPlan, ChaosRun, create_run_folder
 from kvstore.proof.judge.operation import OpKind, OpOutcome
@@ -60,6 +61,40 @@ async def test_each_phase_is_named_and_only_the_faults_have_a_countdown(
     counts = "20 operations, 7 expected conflicts, 3 errors (3 Unavailable)"
     assert re.fullmatch(rf"kvstore: running; {re.escape(counts)}, \d+ s left", running)
     assert reading == f"kvstore: reading everything back; {counts}"
+
+
+async def test_a_phase_without_counts_is_named_once(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(chaos_run, "_POLL_S", 0)
+    monkeypatch.setattr(chaos_run, "_LINE_EVERY_S", 0)
+    run = a_run(tmp_path)
+    run.recorder.close()
+    async with chaos_run.reporting_progress(run):
+        for run.target.activity in ("building the image", ""):
+            for _ in range(10):
+                await asyncio.sleep(0)
+    assert capsys.readouterr().err == "kvstore: building the image\nkvstore: starting the cluster\n"
+
+
+async def test_a_run_waits_minutes_for_starved_nodes_but_not_for_one_that_has_exited(
+    tmp_path, monkeypatch
+):
+    run, clock = a_run(tmp_path), SimpleNamespace(now_s=0.0)
+    run.recorder.close()
+    clock.monotonic = lambda: clock.now_s
+    monkeypatch.setattr("kvstore.proof.chaos.run.time", clock)
+
+    async def cluster_map(timeout_s):
+        clock.now_s += timeout_s
+        if clock.now_s < 200:
+            raise Unavailable("cannot connect to any endpoint")
+        return SimpleNamespace(partitions=[0, 1])
+
+    observer = SimpleNamespace(cluster_map=cluster_map)
+    assert await run._wait_for_partitions(observer) == 2
+
+    clock.now_s, run.target.crash_report = 0.0, "n2 exited"
+    assert await run._wait_for_partitions(observer) is None
+    assert (run.outcome.trouble, clock.now_s < 10) == ("n2 exited", True)
 
 
 def record_a_run(folder: Path) -> ChaosRun:

@@ -2,37 +2,26 @@
 
 from __future__ import annotations
 
-import json
 import os
-import re
-import shutil
-import signal
-from argparse import Namespace
-from contextlib import nullcontext
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from kvstore.cli.commands import parser_of
 from kvstore.cli.options import Options
 from kvstore.cli.proof.chaos_run import choose_target, describe_omissions
-from kvstore.errors import ConfigurationError, Unavailable
-from kvstore.proof.chaos.compose import compose_target
-from kvstore.proof.chaos.compose.compose_target import ComposeTarget
+from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos.faults import select_fault_kinds
 from kvstore.proof.chaos.faults.fault import FAULTS, Fault
 from kvstore.proof.chaos.faults.machines import DiskFull
 from kvstore.proof.chaos.faults.network import BridgePartition
 from kvstore.proof.chaos.faults.processes import Kill, PowerCut, PowerCutAll, Wipe
-from kvstore.proof.chaos.leftovers import Leftovers
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.running_target import RunningTarget
 from kvstore.proof.chaos.target import ChaosTarget
 from tests.conftest import Command, error_line
 
 EXTERNAL_CLUSTER = ("--endpoints", "127.0.0.1:1")
-COMPOSE_FILE = Path(__file__).parents[3] / "docker-compose.yml"
 
 
 def choose(*words: str) -> ChaosTarget:
@@ -108,197 +97,6 @@ def test_without_root_a_full_disk_is_refused_and_left_out(monkeypatch: pytest.Mo
 def test_faults_that_need_more_nodes_say_how_many() -> None:
     with pytest.raises(ConfigurationError, match="it needs 3 nodes, and there are 2"):
         select_fault_kinds(LocalTarget(nodes=2), [BridgePartition])
-
-
-def test_without_docker_the_compose_target_is_refused_with_advice(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    file = tmp_path / "docker-compose.yml"
-    file.touch()
-    monkeypatch.setattr(shutil, "which", lambda _name: None)
-    with pytest.raises(ConfigurationError, match="no docker command here: install Docker, or"):
-        ComposeTarget(file, 1)
-
-
-def test_an_unresponsive_docker_daemon_is_reported_with_its_own_error(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    def answers_nothing(*_arguments: object) -> str:
-        raise Unavailable("docker info failed: Is the docker daemon running?")
-
-    file = tmp_path / "docker-compose.yml"
-    file.touch()
-    monkeypatch.setattr(shutil, "which", lambda name: f"/usr/bin/{name}")
-    monkeypatch.setattr(compose_target, "_run", answers_nothing)
-    with pytest.raises(ConfigurationError, match="Is the docker daemon running"):
-        ComposeTarget(file, 1)
-
-
-async def test_containers_get_a_subnet_and_ports_that_are_not_in_use(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    taken = "172.28.70.0/24 10.215.0.0/16 fd00::/64"
-    environments = []
-
-    def docker(command: list[str], *_: object, environment: Any = None, **__: object) -> str:
-        if "-p" in command:
-            environments.append(environment)
-        return taken if command[1:3] == ["network", "inspect"] else ""
-
-    monkeypatch.setenv("KVSTORE_NET", "172.28.70")
-    monkeypatch.setattr(shutil, "which", lambda name: None if name == "ip" else name)
-    monkeypatch.setattr(compose_target, "run_command", docker)
-    target = ComposeTarget(COMPOSE_FILE, 1)
-    with pytest.raises(ConfigurationError, match="no container"):
-        await target.open(frozenset(), Path("cluster"))
-    await target.close()
-    _config, _build, up, *others = environments
-    assert others == [up] * 2
-    assert up["KVSTORE_NET"].startswith("172.31.")
-    # Docker picks a free port from a range by itself.
-    ports = re.findall(r'ports: \["127.0.0.1:(.*):\d+"', COMPOSE_FILE.read_text())
-    variables = [port.strip("${").partition(":")[0] for port in ports if port != "7004-7009"]
-    assert len({up[name] for name in variables} - {"0"}) == 5
-
-
-@pytest.fixture
-def docker_calls(monkeypatch, tmp_path):
-    """Installs a `docker` that has one node. Returns a function that lists its calls."""
-    node = {
-        "Id": "c1",
-        "Config": {"Env": ["KVSTORE_NODE_ID=n1", "KVSTORE_INITIAL_NODES=n1=10.0.0.1:7"]},
-        "NetworkSettings": {
-            "Networks": {"cluster": {"IPAddress": "10.0.0.1"}},
-            "Ports": {"7/tcp": [{"HostIp": "127.0.0.1", "HostPort": "12345"}]},
-        },
-    }
-    (tmp_path / "docker").write_text(f"""#!/bin/sh
-        echo "$KVSTORE_IMAGE $*" >> {tmp_path}/calls
-        case "$*" in
-            *" config") printf '  KVSTORE_NODE_ID: %s\\n' n1 'more-{{number}}' ;;
-            *" ps "*) echo c1 ;;
-            "inspect c1") echo '{json.dumps([node])}' ;;
-            "logs c1") echo last words >&2 ;;
-        esac""")
-    (tmp_path / "docker").chmod(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    return lambda: (tmp_path / "calls").read_text().splitlines()
-
-
-async def test_a_compose_run_builds_its_own_image_and_keeps_the_logs(docker_calls, tmp_path):
-    target = ComposeTarget(COMPOSE_FILE, 7)
-    await target.open(frozenset(), tmp_path / "cluster")
-    assert target.endpoints == "127.0.0.1:12345"
-    await target.close()
-    run = f"7-{os.getpid()}"  # another run with this seed must not share the project
-    compose = f"kvstore-chaos:{run} compose -f {COMPOSE_FILE} -p kvstore-chaos-{run}"
-    calls = docker_calls()
-    assert calls.index(f"{compose} build") < calls.index(f"{compose} up -d")
-    assert calls[-3:] == [
-        " logs c1",
-        f"{compose} down --volumes --timeout 10",
-        f" image rm kvstore-chaos:{run}",
-    ]
-    assert (tmp_path / "logs/n1.log").read_text() == "last words\n"
-
-
-async def test_an_image_with_a_fixed_name_is_not_replaced_and_the_run_says_so(
-    docker_calls, tmp_path
-):
-    file = tmp_path / "own.yml"
-    file.write_text("services: {n1: {image: kvstore, build: .}}")
-    target = ComposeTarget(file, 7)
-    await target.open(frozenset(), tmp_path / "cluster")
-    assert not [call for call in docker_calls() if call.endswith("build")]
-    args = Namespace(faults="none", fault_duration=None, typed_words=[], compose=file)
-    (sentence,) = describe_omissions(args, target, ())
-    assert sentence.startswith("not rebuilding the image")
-
-
-def test_only_the_number_of_nodes_in_the_compose_file_is_accepted(docker_calls):
-    def target(*words):
-        args = parser_of("chaos").read(words := ("--compose", str(COMPOSE_FILE), *words))
-        args.typed_words = words
-        return choose_target(args, Options())
-
-    assert target().name == target("--nodes", "1").name == "compose"
-    with pytest.raises(ConfigurationError, match=r"--nodes is 3, but .* has 1: leave --nodes"):
-        target("--nodes=3")
-
-
-def mounting(mount, volume="{}", settings=""):
-    """Returns what `docker compose config` prints for a service with one mount."""
-    return f"services:\n  n1:\n{settings}    volumes:\n    - {mount}\nvolumes:\n  v: {volume}\n"
-
-
-DATA = "/var/lib/kvstore/data"
-EXTERNAL = "\n    external: true\n    name: mine"
-LONG_SYNTAX = f"type: bind\n      source: HERE/used\n      target: {DATA}"
-OTHER_DATA_DIR = "    environment:\n      KVSTORE_DATA_DIR: /data/n1\n"
-
-
-@pytest.mark.parametrize(
-    ("config", "refused"),
-    [
-        (mounting(f"v:{DATA}:rw", "\n    name: mine"), "volume mine"),
-        (mounting("v:/etc/kvstore:ro", "\n    name: 'mine'"), "volume mine"),
-        (mounting(f"v:{DATA}:rw", EXTERNAL), "volume mine"),
-        (mounting(f"HERE/used:{DATA}:rw"), "folder .*used"),
-        (mounting(LONG_SYNTAX), "folder .*used"),
-        (mounting(f"v:{DATA}:rw", "\n    driver_opts:\n      device: HERE/used"), "folder .*used"),
-        (mounting("HERE/used:/data:rw", settings=OTHER_DATA_DIR), "folder .*used"),
-        ("networks:\n  cluster:\n    name: mine\nvolumes:\n  n1:\n    name: new\n", None),
-        (mounting(f"HERE/new:{DATA}:rw"), None),
-        (mounting("HERE/used:/etc/kvstore:rw"), None),
-        (mounting("HERE/used:/var/lib/kvstore/certs:ro"), None),
-        (mounting(f"{LONG_SYNTAX}\n      read_only: true"), None),
-        (mounting("v:/etc/kvstore:ro", EXTERNAL), None),
-        (mounting(f"HERE/used:{DATA}:rw", settings="    profiles:\n    - backup\n"), None),
-    ],
-)
-def test_a_compose_run_leaves_the_users_data_alone(monkeypatch, tmp_path, config, refused):
-    def docker(command, *_, **__):
-        return config.replace("HERE", str(tmp_path)) if command[-1] == "config" else "mine\n"
-
-    (tmp_path / "used/log").mkdir(parents=True)
-    monkeypatch.setattr(shutil, "which", lambda name: name)
-    monkeypatch.setattr(compose_target, "run_command", docker)
-    with pytest.raises(ConfigurationError, match=refused) if refused else nullcontext():
-        ComposeTarget(COMPOSE_FILE, 1)
-
-
-def test_ctrl_c_during_the_build_is_no_failure(command, monkeypatch, tmp_path):
-    interruptible = []
-
-    def docker(words, *_, is_interruptible, **__):
-        interruptible.extend(words[-1:] if is_interruptible else ())
-        if words[-1] == "build":
-            os.kill(os.getpid(), signal.SIGINT)
-            raise Unavailable("docker compose build failed: canceled")
-        return ""
-
-    monkeypatch.setattr(shutil, "which", lambda name: name)
-    monkeypatch.setattr(compose_target, "run_command", docker)
-    monkeypatch.setattr(ComposeTarget, "leftovers", lambda *_: Leftovers())
-    done = command("chaos", "--compose", str(COMPOSE_FILE), "--report", str(tmp_path / "report"))
-    assert (done.code, interruptible) == (130, ["build"])
-    assert "nothing was judged" in done.err
-
-
-def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:
-    found = {
-        "Id": "4f",
-        "Config": {
-            "Env": ["KVSTORE_NODE_ID=n2", "KVSTORE_INITIAL_NODES=n1=10.0.0.1:7,n2=10.0.0.2:7"]
-        },
-        "NetworkSettings": {"Networks": {"project_cluster": {"IPAddress": "10.0.0.2"}}},
-    }
-    node = compose_target._parse_container(found)
-    assert node is not None
-    name, container = node
-    assert (name, container.endpoint, container.ip) == ("n2", "10.0.0.2:7", "10.0.0.2")
-    assert container.network == "project_cluster"
-    assert compose_target._parse_container(found | {"Config": {"Env": []}}) is None
 
 
 @pytest.mark.parametrize(

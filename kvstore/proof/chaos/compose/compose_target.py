@@ -1,4 +1,4 @@
-"""A chaos target made of the containers of a compose file."""
+"""A chaos target made of containers, which run the nodes of a compose file."""
 
 from __future__ import annotations
 
@@ -6,93 +6,94 @@ import json
 import os
 import re
 import shutil
-import subprocess
-from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final
 
+from kvstore.client import AsyncClient
+from kvstore.client.transport.channel import Channel, DirectChannel, OpenChannel
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.plan import HOST, free_ports
-from kvstore.node.settings.container_number import PLACEHOLDER
-from kvstore.node.settings.settings_fields import parse_nodes
-from kvstore.proof.chaos.commands import in_thread, routes, run_command, why_missing
-from kvstore.proof.chaos.compose.user_data import existing_data
+from kvstore.proof.chaos.commands import in_thread, last_line, run_logged
+from kvstore.proof.chaos.compose import engine
+from kvstore.proof.chaos.compose.network import RunNetwork
+from kvstore.proof.chaos.compose.nodes import ServeSettings, find_nodes
+from kvstore.proof.chaos.compose.project import PROJECT_FILE, RunProject
+from kvstore.proof.chaos.compose.removal import BUILD_LOG, record_earlier_images, remove_project
+from kvstore.proof.chaos.compose.users_file import read_users_file
 from kvstore.proof.chaos.hosts.names import free_subnet
 from kvstore.proof.chaos.leftovers import LOGS_FOLDER, Leftovers
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
+from kvstore.security.login import NO_LOGIN, Login
 
-_TIMEOUT_S: Final = 120.0
-_BUILD_TIMEOUT_S: Final = 900.0
-_QUERY_TIMEOUT_S: Final = 10.0
-IMAGE_VARIABLE: Final = "KVSTORE_IMAGE"
-_PORT_VARIABLES: Final = (
-    "KVSTORE_N1_PORT",
-    "KVSTORE_N2_PORT",
-    "KVSTORE_N3_PORT",
-    "KVSTORE_REDIS_PORT",
-    "KVSTORE_HTTP_PORT",
-)
-_NODE_ID: Final = re.compile(r"^ +KVSTORE_NODE_ID: (.+)", re.MULTILINE)
-"""Matches a node's name in the output of `docker compose config`."""
-
-
-@dataclass(slots=True)
-class _Container:
-    """The container of one node."""
-
-    id: str
-    network: str
-    ip: str
-    endpoint: str
-    """The node's published port, or else its own address, which Docker Desktop does not route."""
+_COMPOSE_TIMEOUT_S: Final = 1800.0
+"""Compose may have to build or pull an image."""
+_UNBUFFERED: Final = {"PYTHONUNBUFFERED": "1"}
+"""Compose 1.29 must have logged each step of a build by the time that it is killed."""
+_SERVING: Final = re.compile(r"\bserving\b")
+_CREATE_LOG: Final = "create.log"
 
 
 class ComposeTarget(ChaosTarget):
-    """A cluster under test that runs in the containers of a compose file, as its own project.
-
-    The variable KVSTORE_NODE_ID identifies each container's node. The variables of our compose
-    file give the project its own image, a free subnet and free ports, so that it runs beside
-    `docker compose up`.
-    """
+    """A cluster under test that runs the nodes of a compose file, in a project of its own."""
 
     name = "compose"
 
     def __init__(self, file: Path, seed: int, nodes: int | None = None) -> None:
-        """Raises ConfigurationError without Docker or the file, unless the file has `nodes`, or if
-        the run would use existing data."""
+        """Plans the project, and creates nothing.
+
+        Raises ConfigurationError without Docker or the file, unless the file has `nodes`, or if its
+        nodes could reach another cluster.
+        """
         super().__init__()
         if not file.is_file():
             raise ConfigurationError(f"compose is {file}, and there is no such file")
-        run = f"{seed}-{os.getpid()}"  # two runs may have one seed
-        self._compose = [*_compose_command(), "-f", str(file), "-p", f"kvstore-chaos-{run}"]
-        image = f"kvstore-chaos:{run}"
-        self._remove_image = ["docker", "image", "rm", image]
-        self.has_own_image: Final = IMAGE_VARIABLE in file.read_text(errors="replace")
-        """Whether the run can build the image without replacing the user's."""
-        # These override the file .env, which describes the user's own cluster.
-        self._environment = {"KVSTORE_MORE": "0", "COMPOSE_PROFILES": "", IMAGE_VARIABLE: image}
-        self._containers: dict[str, _Container] = {}
+        self._compose = engine.compose_command()
+        in_use = engine.subnets_in_use()
+        free = free_subnet([{"dst": each} for each in in_use if each.version == 4], os.getpid())
+        net = str(free.network_address).removesuffix(".0")
+        self._file = read_users_file(self._compose, file, {"KVSTORE_NET": net})
+        self._services = find_nodes(self._file)
+        self.nodes = tuple(self._services)
+        if nodes not in (None, len(self.nodes)):
+            raise ConfigurationError(
+                f"--nodes is {nodes}, but {file} has {len(self.nodes)}: leave --nodes or --compose"
+                " out"
+            )
+        self._network = RunNetwork(self._file, self._services, free, in_use)
+        name = f"kvstore-chaos-{seed}-{os.urandom(4).hex()}"  # two runs may have one seed
+        volumes = engine.docker("volume", "ls", "--quiet").split()
+        self.project: Final = RunProject(name, self._file, self._services, self._network, volumes)
+        self._folder: Path | None = None
+        self._endpoints: dict[str, str] = {}
+        """The published port of each node."""
+        self._started: set[str] = set()
         self._stopped: set[str] = set()
-        self._logs_folder = Path(LOGS_FOLDER)
-        config = self._run_compose("config")
-        volumes = _run(["docker", "volume", "ls", "--quiet"]).split()
-        if existing := next(existing_data(config, volumes), None):
-            raise ConfigurationError(
-                f"{file} mounts your {existing}, which the run would change or delete: use a"
-                " copy of the file whose volumes have no `name`, `external` or path"
-            )
-        count = sum(PLACEHOLDER not in name for name in _NODE_ID.findall(config))
-        if nodes not in (None, count):
-            raise ConfigurationError(
-                f"--nodes is {nodes}, but {file} has {count}: leave --nodes or --compose out"
-            )
+        self._is_interrupted = False
 
     @property
     def endpoints(self) -> str:
-        """The endpoints of all containers."""
-        return ",".join(each.endpoint for each in self._containers.values())
+        """The published ports of all nodes."""
+        return ",".join(self._endpoints.values())
+
+    @property
+    def open_channel(self) -> OpenChannel:
+        """Connects through the published ports.
+
+        On this machine, the address that a node advertises may be that of the user's own node.
+        """
+        routes = {self._services[node].address: at for node, at in self._endpoints.items()}
+
+        def open_channel(address: str, login: Login = NO_LOGIN) -> Channel:
+            return DirectChannel(routes.get(address, address), None, login)
+
+        return open_channel
+
+    def client(self, **settings: Any) -> AsyncClient:
+        """Returns an admin client, which connects through the published ports too."""
+        return super().client(open_channel=self.open_channel, **settings)
 
     def why_unsupported(self, part: ClusterPart) -> str | None:
         """Returns why faults cannot break `part`, or None if they can.
@@ -104,30 +105,35 @@ class ComposeTarget(ChaosTarget):
         return "containers can be killed, paused, restarted and isolated; leave --compose out"
 
     async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
-        """Builds the image, and starts the containers."""
-        self._logs_folder = folder.with_name(LOGS_FOLDER)
-        if self.has_own_image:
-            await in_thread(self._run_compose, "build", may_build=True)
-        self._environment |= await in_thread(_free_subnet_and_ports)  # a build takes minutes
-        await in_thread(self._run_compose, "up", "-d", may_build=True)
-        ids = (await in_thread(self._run_compose, "ps", "--all", "-q")).split()
-        found = json.loads(await in_thread(_run, ["docker", "inspect", *ids])) if ids else []
-        self._containers = dict(sorted(filter(None, map(_parse_container, found))))
-        self.nodes = tuple(self._containers)
-        if not self._containers:
-            raise ConfigurationError("the compose file has no container with KVSTORE_NODE_ID")
+        """Writes the project into `folder`, builds its images, and starts its containers."""
+        self._folder = folder
+        await in_thread(folder.mkdir, 0o700)  # the project may hold passwords
+        if self.project.builders:
+            await self._build(folder)
+        # With port 0, Docker would choose another port at each start of a container.
+        ports = free_ports(HOST, len(self.nodes))
+        self._endpoints = {n: f"{HOST}:{port}" for n, port in zip(self.nodes, ports, strict=True)}
+        self.project.write(folder, self._endpoints)
+        await self._run_compose(folder / _CREATE_LOG, "up", "--no-start", "--no-build")
+        for node in self.nodes:
+            await in_thread(self._prepare_container, node)
+        for node in self.nodes:
+            await self.start(node)
+
+    def interrupt(self) -> None:
+        """Ends the build, or the creation of the containers."""
+        self._is_interrupted = True
 
     async def close(self) -> None:
-        """Saves the nodes' logs, and removes the containers, their volumes and the run's image."""
-        await in_thread(self._save_logs)
-        await in_thread(self._run_compose, "down", "--volumes", "--timeout", "10")
-        with suppress(Unavailable):  # it may not have been built
-            await in_thread(_run, self._remove_image)
+        """Saves the logs, and removes all that the project has created."""
+        if self._folder is not None:
+            await in_thread(self._save_logs, self._folder)
+            await in_thread(remove_project, self.project.name, self._folder)
+            await in_thread(shutil.rmtree, self._folder, ignore_errors=True)
 
     def leftovers(self, folder: Path) -> Leftovers:
-        """Returns the commands that remove the containers, their volumes, network and image."""
-        down = [*self._compose, "down", "--volumes", "--timeout", "0"]
-        return Leftovers(commands=[[*self._compose, "unpause"], down, self._remove_image])
+        """Returns the run's project, and the folder of its files."""
+        return Leftovers(compose_project=(self.project.name, str(folder)), folders=[str(folder)])
 
     async def kill(self, node: str) -> None:
         """Sends SIGKILL to the node's container."""
@@ -142,6 +148,7 @@ class ComposeTarget(ChaosTarget):
     async def start(self, node: str) -> None:
         """Starts the node's container."""
         await self._docker("start", node=node)
+        self._started.add(node)
         self._stopped.discard(node)
 
     async def start_all(self) -> None:
@@ -158,108 +165,76 @@ class ComposeTarget(ChaosTarget):
         await self._docker("unpause", node=node)
 
     async def cut_off(self, node: str) -> None:
-        """Disconnects the node's container from its network."""
-        await self._docker("network", "disconnect", self._containers[node].network, node=node)
+        """Disconnects the node's container from the network."""
+        await self._docker("network", "disconnect", self.project.network_name, node=node)
 
     async def connect(self, node: str) -> None:
-        """Reconnects the node's container, at the IP address that its peers know."""
-        container = self._containers[node]
-        await self._docker("network", "connect", "--ip", container.ip, container.network, node=node)
+        """Reconnects the node's container, with the address and the names that its peers know."""
+        options = self._network.attachments[node].connect_options()
+        await self._docker("network", "connect", *options, self.project.network_name, node=node)
 
     async def describe_crashed_node(self) -> str | None:
         """Describes a container that exited although no fault stopped it, or returns None."""
-        for node, container in self._containers.items():
-            if node in self._stopped:
-                continue
-            # The engine may already have restarted a node that crashed.
-            template = "{{.State.Status}} {{.RestartCount}}"
-            command = ["docker", "inspect", "--format", template, container.id]
-            state, restarts = (await in_thread(_run, command, _QUERY_TIMEOUT_S)).split()
-            if state == "exited" or restarts != "0":
-                return f"the container of {node} exited although no fault stopped it"
+        for node in sorted(self._started - self._stopped):
+            state = await self._docker("inspect", "--format", "{{.State.Status}}", node=node)
+            if state.strip() == "exited":
+                return await in_thread(self._describe_exit, node)
         return None
 
-    def _save_logs(self) -> None:
-        for node, container in self._containers.items():
-            with suppress(OSError, subprocess.TimeoutExpired):
-                self._logs_folder.mkdir(exist_ok=True)
-                with (self._logs_folder / f"{node}.log").open("wb") as log:
-                    command = ["docker", "logs", container.id]
-                    subprocess.run(  # noqa: S603 - no shell
-                        command, stdout=log, stderr=log, check=False, timeout=_TIMEOUT_S
-                    )
+    def _describe_exit(self, node: str) -> str:
+        with TemporaryDirectory() as folder:
+            engine.save_log(self.project.container_name(node), Path(folder, "log"))
+            log = Path(folder, "log").read_text(errors="replace")
+        if _SERVING.search(log):
+            return f"the container of {node} exited although no fault stopped it"
+        advice = self.project.advice_for_failed_start(node)
+        return f"the container of {node} exited at its start ({last_line(log)}){advice}"
 
-    async def _docker(self, *words: str, node: str) -> None:
-        await in_thread(_run, ["docker", *words, self._containers[node].id])
+    async def _build(self, folder: Path) -> None:
+        self.activity = "building the image, which can take minutes"
+        try:
+            self.project.write(folder, {})
+            await in_thread(record_earlier_images, folder)
+            for service in self.project.builders:  # one at a time, so that the log stays in order
+                await self._run_compose(folder / BUILD_LOG, "build", "--force-rm", service)
+        finally:
+            self.activity = ""
 
-    def _run_compose(self, *words: str, may_build: bool = False) -> str:
-        """Runs a command of Compose. Ctrl-C ends only one that `may_build`, which takes minutes."""
-        return run_command(
-            [*self._compose, *words],
-            _BUILD_TIMEOUT_S if may_build else _TIMEOUT_S,
-            is_interruptible=may_build,
+    def _prepare_container(self, node: str) -> None:
+        """Checks a node's peers again, with the settings that its image adds, before it starts."""
+        container = self.project.container_name(node)
+        config = json.loads(engine.docker("inspect", container))[0]["Config"]
+        words = [*(config.get("Entrypoint") or ()), *(config.get("Cmd") or ())]
+        environment = dict(line.partition("=")[::2] for line in config.get("Env") or ())
+        read_file = partial(engine.read_from_container, container)
+        self._network.check_peers(ServeSettings.read(words, environment, read_file))
+        for folder in self.project.new_volume_targets(node):
+            engine.open_to_all_users(container, folder)
+
+    def _save_logs(self, folder: Path) -> None:
+        logs = folder.with_name(LOGS_FOLDER)
+        with suppress(OSError):
+            logs.mkdir(exist_ok=True)
+            shutil.copyfile(folder / BUILD_LOG, logs / BUILD_LOG)
+        for node in self._started:
+            with suppress(OSError, Unavailable):
+                engine.save_log(self.project.container_name(node), logs / f"{node}.log")
+
+    async def _docker(self, *words: str, node: str) -> str:
+        return await in_thread(engine.docker, *words, self.project.container_name(node))
+
+    async def _run_compose(self, log: Path, *words: str) -> None:
+        """Runs Compose on the project beside `log`, which gets the output.
+
+        Raises Unavailable if the command fails, takes too long, or is interrupted.
+        """
+        command = [*self._compose, "-f", str(log.with_name(PROJECT_FILE)), "-p", self.project.name]
+        await in_thread(
+            run_logged,
+            [*command, *words],
+            log,
+            _COMPOSE_TIMEOUT_S,
             display_name=f"docker compose {words[0]}",
-            environment=os.environ | self._environment,
+            environment={**self._file.variables_of_secrets(), **os.environ, **_UNBUFFERED},
+            should_stop=lambda: self._is_interrupted,
         )
-
-
-def _free_subnet_and_ports() -> dict[str, str]:
-    """Returns variables for the compose file that avoid all networks and ports in use."""
-    networks = _run(["docker", "network", "ls", "--quiet"]).split()
-    template = "{{range .IPAM.Config}}{{.Subnet}} {{end}}"
-    subnets = _run(["docker", "network", "inspect", "--format", template, *networks]).split()
-    taken = [{"dst": subnet} for subnet in subnets if ":" not in subnet]
-    subnet = free_subnet(taken if why_missing("ip") else [*taken, *routes()], os.getpid())
-    net = str(subnet.network_address).removesuffix(".0")
-    # With port 0, Docker would choose another port at each start of a container.
-    ports = map(str, free_ports(HOST, len(_PORT_VARIABLES)))
-    return {"KVSTORE_NET": net, **dict(zip(_PORT_VARIABLES, ports, strict=True))}
-
-
-def _parse_container(inspected: dict[str, Any]) -> tuple[str, _Container] | None:
-    """Returns a node's name and container from `docker inspect` output; None for a non-node."""
-    settings = dict(line.partition("=")[::2] for line in inspected["Config"]["Env"])
-    node = settings.get("KVSTORE_NODE_ID")
-    if node is None or PLACEHOLDER in node:  # faults hit only the initial nodes
-        return None
-    addresses = parse_nodes(settings.get("KVSTORE_INITIAL_NODES", ""))
-    if node not in addresses:
-        raise ConfigurationError(f"KVSTORE_INITIAL_NODES of container {node} does not name {node}")
-    network, network_settings = next(iter(inspected["NetworkSettings"]["Networks"].items()))
-    endpoint = _published_endpoint(inspected, addresses[node]) or addresses[node]
-    return node, _Container(inspected["Id"], network, network_settings["IPAddress"], endpoint)
-
-
-def _published_endpoint(inspected: dict[str, Any], address: str) -> str | None:
-    """Returns the port of this machine that leads to a container's `address`, if there is one."""
-    ports = inspected["NetworkSettings"].get("Ports") or {}
-    for binding in ports.get(f"{address.rpartition(':')[2]}/tcp") or ():
-        if binding["HostIp"] in (HOST, "0.0.0.0"):  # noqa: S104 - only compared
-            return f"{HOST}:{binding['HostPort']}"
-    return None
-
-
-def _compose_command() -> list[str]:
-    """Returns the compose command on this machine. Raises ConfigurationError without Docker."""
-    advice = "leave --compose out for a cluster of processes"
-    if shutil.which("docker") is None:
-        raise ConfigurationError(f"there is no docker command here: install Docker, or {advice}")
-    try:
-        _run(["docker", "info"], _QUERY_TIMEOUT_S)
-    except Unavailable as problem:
-        message = f"no Docker engine answers ({problem}): start it, or {advice}"
-        raise ConfigurationError(message) from problem
-    for command in (["docker", "compose"], ["docker-compose"]):
-        if shutil.which(command[0]) is not None:
-            try:
-                _run([*command, "version"], _QUERY_TIMEOUT_S)
-            except Unavailable:
-                continue
-            return command
-    raise ConfigurationError(f"there is no docker compose here: install it, or {advice}")
-
-
-def _run(command: Sequence[str], timeout_s: float = _TIMEOUT_S) -> str:
-    return run_command(
-        command, timeout_s, display_name=" ".join(command[:2]), is_interruptible=False
-    )

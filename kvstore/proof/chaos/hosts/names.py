@@ -76,7 +76,7 @@ def free_subnet(routes: Iterable[Mapping[str, Any]], pid: int) -> IPv4Network:
     Different pids usually get different subnets, so that runs can start at the same time. Raises
     ConfigurationError if none is free.
     """
-    taken = [network for route in routes if (network := _network_of(route)) is not None]
+    taken = [network for route in routes if (network := network_of_route(route)) is not None]
     for block in _BLOCKS:
         subnets = list(block.subnets(new_prefix=SUBNET_BITS))
         first = pid % len(subnets)
@@ -89,7 +89,7 @@ def free_subnet(routes: Iterable[Mapping[str, Any]], pid: int) -> IPv4Network:
     )
 
 
-def _network_of(route: Mapping[str, Any]) -> IPv4Network | None:
+def network_of_route(route: Mapping[str, Any]) -> IPv4Network | None:
     """Returns the destination of a route, or None for a default route."""
     to = str(route.get("dst", "default"))
     if to == "default":
