@@ -14,6 +14,7 @@ from typing import Final
 
 from kvstore.errors import PermissionDenied, Unauthenticated
 from kvstore.proof.judge.history import History
+from kvstore.proof.judge.judgement import Guarantee
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.workloads.early_expiry import PROMISE as NO_EARLY_EXPIRY
 from kvstore.proof.workloads.early_expiry import EarlyExpiryChecker
@@ -78,6 +79,14 @@ class ChaosRecorder(OperationJournal):
             self.event("violation", promise=NO_EARLY_EXPIRY, detail=early)
         self._write(operation)
 
+    def count_check(self, guarantee: Guarantee, operations: int) -> None:
+        """Records that a workload has checked `guarantee` on one object, by these `operations`."""
+        self.event("checked", promise=guarantee.value, objects=1, operations=operations)
+
+    def miss_check(self, guarantee: Guarantee, began_ns: int) -> None:
+        """Records that, since `began_ns`, the cluster was too slow for a check of `guarantee`."""
+        self.event("unchecked", promise=guarantee.value, began_ns=began_ns)
+
     def _write(self, operation: Operation) -> None:
         for line in History([operation]).lines():
             self._history.write(line + "\n")
@@ -102,6 +111,9 @@ class ChaosRecorder(OperationJournal):
         self._events.flush()
 
     def close(self) -> None:
-        """Closes both files."""
+        """Records how many reads have checked TTLs, and closes both files."""
+        if (checked := self.expiries.checked).objects:
+            counts = {"objects": checked.objects, "operations": checked.operations}
+            self.event("checked", None, promise=NO_EARLY_EXPIRY, **counts)
         self._history.close()
         self._events.close()

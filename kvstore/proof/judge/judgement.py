@@ -42,6 +42,9 @@ class Guarantee(Enum):
     TRANSACTIONS = "transactions"
     MIXED = "mixed"
     PROGRESS = "progress"
+    # A chaos run checks these while it runs, because a history has no TTLs.
+    EXPIRY = "no key expires early"
+    COORDINATION = "coordination recovers"
 
     @property
     def sentence(self) -> str:
@@ -61,6 +64,8 @@ _SENTENCES = {
     Guarantee.TRANSACTIONS: "transactions were strictly serializable",
     Guarantee.MIXED: "with all features on the same keys, every result matched the change stream",
     Guarantee.PROGRESS: "no caller starved while the cluster was healthy",
+    Guarantee.EXPIRY: "no key expired before its TTL had passed",
+    Guarantee.COORDINATION: "leaders and registrations were back within two TTLs",
 }
 
 

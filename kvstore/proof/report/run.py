@@ -138,6 +138,24 @@ class ErrorsEvent:
     count: int
 
 
+@dataclass(frozen=True, slots=True)
+class CheckEvent:
+    """Objects on which a workload has checked a guarantee during the run."""
+
+    promise: str
+    objects: int
+    operations: int
+
+
+@dataclass(frozen=True, slots=True)
+class MissedCheckEvent:
+    """A period in which the cluster was too slow for a workload's check of a guarantee."""
+
+    promise: str
+    began_ns: int
+    ended_ns: int
+
+
 @dataclass(slots=True)
 class RunEvents:
     """The content of events.jsonl, with each kind of event sorted by time."""
@@ -151,6 +169,8 @@ class RunEvents:
     """The errors of the kinds in `EXPECTED_ERRORS`, which are not in `errors`."""
     violations: list[Finding] = field(default_factory=list)
     """Responses that violate a guarantee on their own, regardless of the rest of the history."""
+    checks: list[CheckEvent] = field(default_factory=list)
+    missed_checks: list[MissedCheckEvent] = field(default_factory=list)
     versions: dict[str, list[str]] = field(default_factory=dict)
     """The versions that each node reported, in order. Runs before 0.10.0 did not record them."""
     omissions: list[str] = field(default_factory=list)
@@ -281,10 +301,21 @@ class _EventCollector:
             case "violation":
                 promise, detail = fields.text(record, "promise"), fields.text(record, "detail")
                 events.violations.append(Finding(promise, detail, ()))
+            case "checked" | "unchecked":
+                self._add_check(record, at_ns)
             case "error":
                 kind, count = fields.text(record, "kind"), fields.integer(record, "count")
                 into = events.conflicts if kind in EXPECTED_ERRORS else events.errors
                 into.append(ErrorsEvent(at_ns, kind, count))
+
+    def _add_check(self, record: JsonObject, at_ns: int) -> None:
+        promise = fields.text(record, "promise")
+        if fields.text(record, "event") == "checked":
+            counts = fields.integer(record, "objects"), fields.integer(record, "operations")
+            self._events.checks.append(CheckEvent(promise, *counts))
+        else:
+            missed = MissedCheckEvent(promise, fields.integer(record, "began_ns"), at_ns)
+            self._events.missed_checks.append(missed)
 
     def _add_fault(self, record: JsonObject, at_ns: int) -> None:
         fault = RecordedFault(

@@ -7,7 +7,7 @@ no wrong response. So the first row that applies decides:
 | --- | --- |
 | violation | the judge, or a check during the run, found a broken guarantee |
 | trouble | the run failed: for example, the cluster did not recover |
-| undecided | the final reads are missing, no write succeeded, or the judge could not finish |
+| undecided | the final reads are missing, no write succeeded, or a check could not finish |
 | fine | none of these |
 """
 
@@ -15,12 +15,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import takewhile
+from typing import Final
 
 from kvstore.proof.judge.durability import GUARANTEE_OF_WRITE, WriteCounts
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.judgement import Judgement, Undecided, Verdict
+from kvstore.proof.judge.judgement import Guarantee, GuaranteeResult, Judgement, Undecided, Verdict
 from kvstore.proof.report.markup import format_count
-from kvstore.proof.report.run import RunEvents, RunInfo
+from kvstore.proof.report.run import MissedCheckEvent, RunEvents, RunInfo
+
+_CHECKED_BY_WORKLOAD: Final = {"lifetime": Guarantee.EXPIRY, "coordination": Guarantee.COORDINATION}
 
 
 def has_final_reads(run: RunInfo, history: History) -> bool:
@@ -49,9 +52,10 @@ def judgement_of_run(
         gaps.append(Undecided(None, "not all keys were read back at the end"))
     elif not writes.acknowledged:
         gaps.append(Undecided(None, "no write was acknowledged"))
-    guarantees, notes = [], []
+    live, live_gaps, notes = _checks_during_run(run, events)
+    guarantees = []
     without_writes = set(GUARANTEE_OF_WRITE.values()) - set(writes.acknowledged)
-    for each in of_history.guarantees:
+    for each in (*of_history.guarantees, *live):
         if each.verdict is not Verdict.FINE:
             guarantees.append(each)
         elif gaps or run.trouble is not None:
@@ -65,10 +69,46 @@ def judgement_of_run(
         guarantees=tuple(guarantees),
         findings=(*events.violations, *of_history.findings),
         violations=len(events.violations) + of_history.violations,
-        undecided=(*gaps, *of_history.undecided),
-        undecided_objects=len(gaps) + of_history.undecided_objects,
+        undecided=(*gaps, *live_gaps, *of_history.undecided),
+        undecided_objects=len(gaps) + len(live_gaps) + of_history.undecided_objects,
         notes=(*of_history.notes, *notes),
         trouble=run.trouble,
+    )
+
+
+def _checks_during_run(
+    run: RunInfo, events: RunEvents
+) -> tuple[list[GuaranteeResult], list[Undecided], list[str]]:
+    """Returns the results of the checks that workloads make themselves, their gaps, and notes."""
+    results, gaps, notes = [], [], []
+    for workload, guarantee in _CHECKED_BY_WORKLOAD.items():
+        promise = guarantee.value
+        checks = [each for each in events.checks if each.promise == promise]
+        missed = [each for each in events.missed_checks if each.promise == promise]
+        result = GuaranteeResult(
+            guarantee,
+            objects=sum(each.objects for each in checks),
+            operations=sum(each.operations for each in checks),
+            violations=sum(each.guarantee == promise for each in events.violations),
+            undecided=sum(not _may_have_had_fault(each, run, events) for each in missed),
+        )
+        slow = f"{promise}: the cluster responded too slowly for {len(missed)} of the checks"
+        if result.undecided:
+            gaps.append(Undecided(None, f"{slow}, even without a fault: lower --rate or --clients"))
+        elif missed:
+            notes.append(slow)
+        if result.objects or result.verdict is not Verdict.FINE:
+            results.append(result)
+        elif workload in run.workloads:
+            notes.append(f"{promise}: the run recorded no check of this")
+    return results, gaps, notes
+
+
+def _may_have_had_fault(missed: MissedCheckEvent, run: RunInfo, events: RunEvents) -> bool:
+    # The owner of a running cluster may inject faults that the run cannot see.
+    return run.target == "running" or any(
+        fault.begin_ns <= missed.ended_ns and missed.began_ns <= (fault.end_ns or run.ended_ns)
+        for fault in events.faults
     )
 
 

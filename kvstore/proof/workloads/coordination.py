@@ -5,7 +5,8 @@ and then overwrites it with its fence, sometimes after its term. The history rec
 compare-and-set (`cas`) on the leader's previous value, so the judge finds any write in between.
 
 Meanwhile the step probes the lock's partition through both clients. Once the probes have succeeded
-for two TTLs, a working leader and both registrations must have been seen.
+for two TTLs, a working leader and both registrations must have been seen. An election whose
+probes never succeed for that long checks nothing, and says so in the journal.
 """
 
 from __future__ import annotations
@@ -19,10 +20,12 @@ from kvstore.client.lock.campaign import Term
 from kvstore.errors import KVStoreError, PermissionDenied, Unauthenticated
 from kvstore.operations import Get, Put
 from kvstore.proof.judge.finding import Violation
+from kvstore.proof.judge.judgement import Guarantee
 from kvstore.proof.judge.operation import OpKind
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.workload import Workload
 
+_PROMISE: Final = Guarantee.COORDINATION.value
 _TTL_S: Final = 1.0
 _PAUSE_S: Final = 0.1
 _PROBE_S_MAX: Final = 0.4
@@ -85,11 +88,14 @@ class _Election:
 
     async def run(self, members: tuple[WorkloadSession, ...], step_s_max: float) -> None:
         """Runs the election until all is seen to be well, or for `step_s_max`."""
+        journal, probes = members[0].journal, 0
         began_s = healthy_since_s = self._now_s()
+        began_ns = journal.now_ns()
         candidates = [asyncio.create_task(self._campaign(each)) for each in members]
         try:
             while (round_s := self._now_s()) < began_s + step_s_max:
                 answers = await asyncio.gather(*map(self._probe, members, range(len(members))))
+                probes += len(answers)
                 await self._disturb(members[0])
                 await asyncio.sleep(_PAUSE_S)
                 for each in candidates:
@@ -99,7 +105,9 @@ class _Election:
                     healthy_since_s = self._now_s()
                 self._check(healthy_since_s)
                 if min(self._seen_s.values()) > max(began_s + _STEP_S_MIN, healthy_since_s):
+                    journal.count_check(Guarantee.COORDINATION, probes)
                     return
+            journal.miss_check(Guarantee.COORDINATION, began_ns)
         finally:
             for each in candidates:
                 each.cancel()
@@ -109,7 +117,7 @@ class _Election:
         for what, seen_s in self._seen_s.items():
             if self._now_s() > max(seen_s, healthy_since_s) + 2 * _TTL_S:
                 detail = f"{self._name.decode()} lacked {what} for two TTLs without a fault"
-                raise Violation("coordination recovers", detail)
+                raise Violation(_PROMISE, detail)
 
     async def _probe(self, member: WorkloadSession, number: int) -> bool:
         """Looks for the member's registration. Returns whether the partition accepts writes."""
@@ -142,7 +150,7 @@ class _Election:
         except (Unauthenticated, PermissionDenied):
             raise
         except KVStoreError as problem:
-            raise Violation("coordination recovers", f"a campaign raised {problem!r}") from problem
+            raise Violation(_PROMISE, f"a campaign raised {problem!r}") from problem
 
     async def _lead(self, member: WorkloadSession, term: Term) -> None:
         """Writes until it resigns or a write fails. Like a stalled leader, it ignores a loss."""

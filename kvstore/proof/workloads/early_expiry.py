@@ -13,9 +13,10 @@ from math import inf
 from typing import Final
 
 from kvstore.codec.text import to_cell
+from kvstore.proof.judge.judgement import Guarantee, GuaranteeResult
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
-PROMISE: Final = "no key expires early"
+PROMISE: Final = Guarantee.EXPIRY.value
 _CLOCK_RATE_MAX: Final = 1.1
 """How much faster than the client's clock a healthy node's may run. chrony slews by up to 8.3%."""
 _ROUNDING_S: Final = 0.01
@@ -31,6 +32,7 @@ class _KeyWrites:
     """Of the writes that are known to have been applied, the one that began last."""
     candidates: list[tuple[Operation, float]] = field(default_factory=list)
     """`latest` and the writes that may be applied after it, each with its TTL in seconds."""
+    was_checked: bool = False
 
 
 class EarlyExpiryChecker:
@@ -39,6 +41,8 @@ class EarlyExpiryChecker:
     def __init__(self) -> None:
         self.clocks_steady_since_ns: float = 0
         """When the last clock fault ended; inf during one. A TTL set earlier may end any time."""
+        self.checked: Final = GuaranteeResult(Guarantee.EXPIRY)
+        """The reads that were early enough to require their key, and the keys of those reads."""
         self._keys: dict[bytes, _KeyWrites] = {}
 
     def begin_write(self, write: Operation, ttl_s: float) -> None:
@@ -51,8 +55,8 @@ class EarlyExpiryChecker:
         if writes is None:
             return None
         if operation.op is OpKind.GET:
-            is_absent = operation.is_ok and operation.is_linearizable and operation.output is None
-            return self._describe_early_expiry(operation, writes) if is_absent else None
+            is_evidence = operation.is_ok and operation.is_linearizable
+            return self._check_read(operation, writes) if is_evidence else None
         if all(write is not operation for write, _ttl_s in writes.candidates):
             return None
         if operation.outcome is OpOutcome.FAIL or operation.applied is False:
@@ -66,7 +70,7 @@ class EarlyExpiryChecker:
             ]
         return None
 
-    def _describe_early_expiry(self, read: Operation, writes: _KeyWrites) -> str | None:
+    def _check_read(self, read: Operation, writes: _KeyWrites) -> str | None:
         latest = writes.latest
         if (
             latest is None
@@ -80,6 +84,11 @@ class EarlyExpiryChecker:
             for write, ttl_s in writes.candidates
         ]
         if any(age_s * _CLOCK_RATE_MAX + _ROUNDING_S >= ttl_s for age_s, ttl_s in ages):
+            return None
+        self.checked.operations += 1
+        self.checked.objects += not writes.was_checked
+        writes.was_checked = True
+        if read.output is not None:
             return None
         writes.latest = None  # one report for each write
         age_s = (_end_ns(read) - latest.invoked_ns) / _NS_PER_S

@@ -20,6 +20,7 @@ from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, InvalidArgument, KVStoreError, Outcome
 from kvstore.proof.judge.call import MixedCall
 from kvstore.proof.judge.finding import Violation
+from kvstore.proof.judge.judgement import Guarantee
 from kvstore.proof.judge.operation import READ_KINDS, Operation, OpKind, OpOutcome, TxnStep
 from kvstore.proof.judge.operation import RecordedReceipt as Told
 from kvstore.proof.judge.stream import RecordedStream
@@ -78,6 +79,12 @@ class OperationJournal(ABC):
     @abstractmethod
     def end(self, operation: Operation, result: RecordedResult, error: str | None) -> None:
         """Records the end of an operation. `error` names the exception that it raised, if any."""
+
+    def count_check(self, guarantee: Guarantee, operations: int) -> None:  # noqa: B027 - for reports
+        """Records that a workload has checked `guarantee` on one object, by these `operations`."""
+
+    def miss_check(self, guarantee: Guarantee, began_ns: int) -> None:  # noqa: B027 - for reports
+        """Records that, since `began_ns`, the cluster was too slow for a check of `guarantee`."""
 
 
 class WorkloadSession:

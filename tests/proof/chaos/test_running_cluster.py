@@ -10,7 +10,7 @@ from kvstore.client import AsyncClient
 from kvstore.local import LocalCluster
 from kvstore.proof.chaos import watcher
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.workloads import coordination, lifetime
+from kvstore.proof.workloads import Workload, coordination, lifetime
 from kvstore.proof.workloads.counter import CounterWorkload
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -102,3 +102,21 @@ def test_a_single_client_runs_elections(chaos, monkeypatch):
     monkeypatch.setattr(coordination._Election, "run", run)
     code, verdict = chaos("--workload", "coordination", "--clients", "1")
     assert (code, verdict["findings"][0]["detail"]) == (1, "an election has run")
+
+
+def test_an_election_with_slow_probes_is_reported_as_not_checked(chaos, monkeypatch):
+    run = coordination._Election.run
+    monkeypatch.setattr(coordination, "_PROBE_S_MAX", 0.05)  # less than the pause between probes
+    monkeypatch.setattr(coordination._Election, "run", lambda self, each, _: run(self, each, 0.5))
+    _code, verdict = chaos("--workload", "coordination", "--clients", "1")
+    assert "coordination recovers: the cluster responded too slowly for " in verdict["notes"][0]
+
+
+def test_the_verdict_names_the_check_of_ttls(chaos, monkeypatch):
+    monkeypatch.setattr(lifetime, "TTL_S", (600, 600))  # longer than any delay of a busy machine
+    monkeypatch.setattr(lifetime, "FOLLOW_SHARE", 0)
+    monkeypatch.setattr(lifetime.TtlWorkload, "read_back", Workload.read_back)  # at once
+    code, verdict = chaos("--workload", "lifetime", "--clients", "1", "--duration", "2")
+    (result,) = [each for each in verdict["promises"] if each["promise"] == "no key expires early"]
+    assert (code, result["verdict"]) == (0, "fine")
+    assert result["operations"] >= result["objects"] > 0

@@ -97,3 +97,32 @@ def test_the_page_shows_a_dead_cluster_as_unknown(tmp_path: Path, has_events: bo
     covered = [each.findtext("title") for each in page.chart if each.get("class") == "unknown"]
     assert covered == [f"{name} unknown, 4.0 s to 60.0 s" for name in ("leaders", *NODES)]
     assert "longest write outage</dt><dd>unknown" in page.source
+
+
+ELECTION = {"event": "checked", "promise": "coordination recovers", "objects": 1, "operations": 60}
+MISSED = {"event": "unchecked", "promise": "coordination recovers", "began_ns": at(5)}
+FAULT = {"event": "fault-begins", "id": 1, "fault": "delay", "targets": ["n1"]}
+LEADERS = "leaders and registrations were back within two TTLs"
+TOO_SLOW = "coordination recovers: the cluster responded too slowly for 1 of the checks"
+
+
+@pytest.mark.parametrize(
+    ("events", "target", "code", "lines"),
+    [
+        ([ELECTION, ELECTION], "local", 0, [f"passed: {LEADERS} (120 operations)"]),
+        ([ELECTION, MISSED], "local", 7, [f"undecided: whether {LEADERS}", TOO_SLOW]),
+        ([ELECTION, MISSED, FAULT], "local", 0, [f"passed: {LEADERS}", f"note: {TOO_SLOW}"]),
+        ([MISSED], "running", 0, [f"note: {TOO_SLOW}", "the run recorded no check of this"]),
+        ([], "local", 0, ["note: coordination recovers: the run recorded no check of this"]),
+    ],
+)
+def test_a_check_that_was_too_slow_does_not_pass_in_silence(
+    command, tmp_path, events, target, code, lines
+):
+    info = {"read_back": True, "target": target, "workloads": ["counter", "coordination"]}
+    SyntheticRun(history=History([*INCREMENTS, GOOD_READ]), info=info).write(tmp_path)
+    records = [json.dumps({"at_ns": at(35), **each}) + "\n" for each in events]
+    (tmp_path / "events.jsonl").write_text("".join(records))
+    done = command("verify", str(tmp_path))
+    assert done.code == code
+    assert [line for line in lines if line not in done.out.decode()] == []
