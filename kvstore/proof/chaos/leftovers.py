@@ -22,7 +22,6 @@ from kvstore.local import LocalCluster, ProcessState
 from kvstore.local.state import LOG_FILE
 from kvstore.local.watchdog import Watchdog
 from kvstore.proof.chaos.commands import run_command
-from kvstore.proof.chaos.compose.removal import remove_project
 from kvstore.proof.chaos.hosts.network import remove_network
 
 LOGS_FOLDER: Final = "logs"
@@ -32,6 +31,7 @@ _REMOVE: Final = (
     " Leftovers(**json.loads(sys.argv[1])).remove()"
 )
 _TIMEOUT_S: Final = 60.0
+_COMMAND_TIMEOUT_S: Final = 600.0
 _POLL_S: Final = 0.05
 _KEEP_GOING: Final = suppress(KVStoreError, OSError)
 
@@ -45,9 +45,7 @@ class Leftovers:
     own_cluster: str | None = None
     """The folder of a local cluster that the run has started. Its logs are kept."""
     commands: Sequence[Sequence[str]] = ()
-    """Commands that remove mounts. A loop device disappears with its mount."""
-    compose_project: Sequence[str] | None = None
-    """The name of the run's Compose project, and the folder of its files."""
+    """Commands that remove mounts or containers. A loop device disappears with its mount."""
     network_pid: int | None = None
     """The pid in the names of the run's network namespaces."""
     folders: Sequence[str] = ()
@@ -66,11 +64,7 @@ class Leftovers:
             _keep_logs(Path(self.own_cluster))
         for command in self.commands:
             with _KEEP_GOING:
-                run_command(command, _TIMEOUT_S, display_name=command[0])
-        if self.compose_project is not None:
-            name, files = self.compose_project
-            with _KEEP_GOING:
-                remove_project(name, Path(files))
+                run_command(command, _COMMAND_TIMEOUT_S, display_name=command[0])
         if self.network_pid is not None:
             with _KEEP_GOING:
                 remove_network(self.network_pid)

@@ -21,7 +21,12 @@ from kvstore.proof.chaos.compose import engine
 from kvstore.proof.chaos.compose.network import RunNetwork
 from kvstore.proof.chaos.compose.nodes import ServeSettings, find_nodes
 from kvstore.proof.chaos.compose.project import PROJECT_FILE, RunProject
-from kvstore.proof.chaos.compose.removal import BUILD_LOG, record_earlier_images, remove_project
+from kvstore.proof.chaos.compose.removal import (
+    BUILD_LOG,
+    record_earlier_images,
+    removal_command,
+    remove_project,
+)
 from kvstore.proof.chaos.compose.users_file import read_users_file
 from kvstore.proof.chaos.hosts.names import free_subnet
 from kvstore.proof.chaos.leftovers import LOGS_FOLDER, Leftovers
@@ -133,7 +138,9 @@ class ComposeTarget(ChaosTarget):
 
     def leftovers(self, folder: Path) -> Leftovers:
         """Returns the run's project, and the folder of its files."""
-        return Leftovers(compose_project=(self.project.name, str(folder)), folders=[str(folder)])
+        return Leftovers(
+            commands=[removal_command(self.project.name, folder)], folders=[str(folder)]
+        )
 
     async def kill(self, node: str) -> None:
         """Sends SIGKILL to the node's container."""

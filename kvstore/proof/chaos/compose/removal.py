@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -23,6 +24,10 @@ _EARLIER_IMAGES: Final = "earlier-images"
 _LAYER: Final = re.compile(r"^ ---> ([0-9a-f]{12})\s*$", re.MULTILINE)
 _STEP_CONTAINER: Final = re.compile(r"^ ---> Running in ([0-9a-f]{12})\s*$", re.MULTILINE)
 _SHORT_ID: Final = slice(len("sha256:"), len("sha256:") + 12)
+_REMOVE: Final = (
+    f"import pathlib, sys; from {__name__} import remove_project;"
+    " remove_project(sys.argv[1], pathlib.Path(sys.argv[2]))"
+)
 _PASSES_MAX: Final = 10
 _SETTLE_S: Final = 1.0
 """How long the engine gets to finish the requests of a command that was killed."""
@@ -50,6 +55,11 @@ def remove_project(project: str, folder: Path) -> None:
                 problem = failure
         time.sleep(_SETTLE_S)
     raise Unavailable(f"a part of the Compose project {project} was not removed: {problem}")
+
+
+def removal_command(project: str, folder: Path) -> list[str]:
+    """Returns a command that calls `remove_project`, for the watchdog of a run."""
+    return [sys.executable, "-P", "-c", _REMOVE, project, str(folder)]
 
 
 def _removals(project: str, folder: Path) -> Iterator[list[str]]:
