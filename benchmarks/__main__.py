@@ -23,7 +23,7 @@ BENCHMARKS: Final = {
     "lifecycle": ("large.lifecycle", "10 GB on each node: overwrite, rebuild, restore and delete"),
     "mirror": ("mirror", "the lag of a distant mirror, the cost of its marks, and a switchover"),
     "moving": ("moving", "the effect on clients while a node joins and is drained"),
-    "overload": ("overload", "ten times more load than the cluster can handle"),
+    "overload": ("overload.run", "successful calls at up to five times the capacity, beside etcd"),
     "placement": ("placement.run", "our placement beside ring, jump, rendezvous and Maglev"),
     "quiet": ("quiet.run", "bytes written, CPU time and memory of nearly idle nodes, beside etcd"),
     "redis": ("redis.run", "job queues and single commands on the Redis gateway"),

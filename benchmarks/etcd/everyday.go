@@ -107,10 +107,11 @@ func (e *everyday) putsBelow(prefix string, count int) (puts []clientv3.Op) {
 
 func (e *everyday) read(ctx context.Context, rows int, key string, options ...clientv3.OpOption) error {
 	response, err := e.client.Get(ctx, key, options...)
-	if err == nil {
-		expect(rows, len(response.Kvs))
+	if err != nil {
+		return unwritten{err}
 	}
-	return err
+	expect(rows, len(response.Kvs))
+	return nil
 }
 
 func (e *everyday) count(ctx context.Context) error {
@@ -142,13 +143,19 @@ func (e *everyday) connect(ctx context.Context) error {
 
 // With RepeatableReads, the commit validates the reads, as in kvstore.
 func (e *everyday) increment(ctx context.Context, keys ...string) error {
+	isCommitting := false
 	_, err := concurrency.NewSTM(e.client, func(txn concurrency.STM) error {
+		isCommitting = false
 		for _, key := range keys {
 			counter, _ := strconv.Atoi(txn.Get(key)) // 0 if the key is missing
 			txn.Put(key, strconv.Itoa(counter+1))
 		}
+		isCommitting = true
 		return nil
 	}, concurrency.WithIsolation(concurrency.RepeatableReads), concurrency.WithAbortContext(ctx))
+	if err != nil && !isCommitting {
+		return unwritten{err}
+	}
 	return err
 }
 

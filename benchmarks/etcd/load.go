@@ -1,6 +1,7 @@
 // A client process that loads etcd, kvstore or Valkey with goroutines that each await their call.
 // Uses the same JSON lines, keys and latency buckets as kvstore.proof.bench.processes: it prints
 // "ready" once connected, starts when it reads "go", prints its outcome, and exits with its input.
+// If it reads a JSON array of times instead of "go", it makes a call at each (arrivals.go).
 package main
 
 import (
@@ -92,7 +93,7 @@ type call func(context.Context) error
 
 // Returns the call that the caller with the given number repeats.
 func (p *plan) newCall(c store, number int) call {
-	r := rand.New(rand.NewSource(p.seed + int64(number)))
+	r := rand.New(&lockedSource{Source: rand.NewSource(p.seed + int64(number))})
 	value := p.value(r) // equal values would compress to almost nothing
 	switch p.op {
 	case "put":
@@ -301,9 +302,13 @@ func main() {
 	}
 	out, in := json.NewEncoder(os.Stdout), bufio.NewReader(os.Stdin)
 	out.Encode(map[string]bool{"ready": true})
-	if line, _ := in.ReadString('\n'); line != "go\n" {
+	var dueS []float64
+	if line, _ := in.ReadString('\n'); line == "go\n" {
+		out.Encode(map[string]interface{}{"outcome": p.run(calls)})
+	} else if json.Unmarshal([]byte(line), &dueS) == nil {
+		out.Encode(map[string]interface{}{"calls": p.offer(calls, dueS)})
+	} else {
 		return // the parent process has exited
 	}
-	out.Encode(map[string]interface{}{"outcome": p.run(calls)})
 	in.ReadString('\n')
 }

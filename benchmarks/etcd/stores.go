@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 )
 
@@ -24,7 +25,10 @@ type store interface {
 func connect(name string, endpoints []string, number int) (store, error) {
 	switch name {
 	case "etcd":
-		client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: 10 * time.Second})
+		quiet := zap.NewProductionConfig()
+		quiet.Level.SetLevel(zap.FatalLevel) // It would log every failed request.
+		config := clientv3.Config{Endpoints: endpoints, DialTimeout: 10 * time.Second, LogConfig: &quiet}
+		client, err := clientv3.New(config)
 		return etcd{client}, err
 	case "kvstore":
 		connection, err := grpc.Dial(endpoints[number%len(endpoints)], grpc.WithInsecure())

@@ -1,7 +1,8 @@
 """A client process with many independent callers, each with an `AsyncClient` of its own.
 
 Uses the line protocol of `kvstore.proof.bench.processes` on standard input and output, once for
-each run. The Go program in `benchmarks/etcd` makes the same calls on etcd.
+each run. If it reads a JSON array of times instead of "go", it makes a call at each of them. The Go
+program in `benchmarks/etcd` makes the same calls on etcd.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 import uvloop
 
-from kvstore import AsyncClient, AsyncTransaction, KVStoreError
+from kvstore import AsyncClient, AsyncTransaction, KVStoreError, Outcome
 from kvstore.proof.bench.outcome import SECOND_NS, LoadResult
 from kvstore.proof.bench.workloads import BenchOperation, key_of
 
@@ -41,6 +42,18 @@ class Run:
     seed: int
     shares_clients: bool = False
     """Applies only to etcd."""
+
+
+class Call(NamedTuple):
+    """A call that was made at a given time. Times count from the start of the load."""
+
+    due_s: float
+    began_s: float
+    ended_s: float
+    failure: str = ""
+    """The kind of error, if the call failed."""
+    is_unknown: bool = False
+    """Whether the call failed, but may have been applied."""
 
 
 def tagged_key_of(number: int) -> bytes:
@@ -100,25 +113,50 @@ async def repeat(calls: Sequence[Callable[[], Awaitable[object]]], run: Run) -> 
     return outcome
 
 
-async def serve(endpoints: str, clients: int) -> None:
+async def offer(
+    calls: Sequence[Callable[[], Awaitable[object]]], arrivals: Sequence[float]
+) -> list[Call]:
+    """Starts one of `calls` at each time, whether or not earlier ones have ended."""
+    choose, started_s = Random(0).choice, time.monotonic()
+    ended: list[Call] = []
+
+    async def call(due_s: float) -> None:
+        began_s, failure, is_unknown = time.monotonic() - started_s, "", False
+        try:
+            await choose(calls)()
+        except KVStoreError as problem:
+            failure, is_unknown = type(problem).__name__, problem.outcome is Outcome.UNKNOWN
+        ended.append(Call(due_s, began_s, time.monotonic() - started_s, failure, is_unknown))
+
+    async with asyncio.TaskGroup() as group:
+        for due_s in arrivals:
+            if (wait_s := started_s + due_s - time.monotonic()) > 0:
+                await asyncio.sleep(wait_s)
+            group.create_task(call(due_s))
+    return sorted(ended)
+
+
+async def serve(endpoints: str, clients: int, timeout_s: float) -> None:
     """Connects the clients. For each run that it reads, waits for "go", and prints the outcome."""
     async with AsyncExitStack() as stack:
         pool = [
-            await stack.enter_async_context(AsyncClient(endpoints, timeout_s=TIMEOUT_S))
+            await stack.enter_async_context(AsyncClient(endpoints, timeout_s=timeout_s))
             for _ in range(clients)
         ]
+        values = dict.fromkeys(_KEYS_IN_ALL_PARTITIONS, bytes(VALUE_BYTES))
         for kv in pool:  # connects to each leader, and opens a write session in each partition
-            await kv.put_many(dict.fromkeys(_KEYS_IN_ALL_PARTITIONS, bytes(VALUE_BYTES)))
+            await kv.put_many(values, timeout_s=TIMEOUT_S)
         gc.freeze()  # a program would not have to scan the objects of all these clients
         _report({"ready": True})
         while line := await asyncio.to_thread(sys.stdin.readline):
             run = Run(**json.loads(line))
             callers = [Caller(kv, run.seed + at) for at, kv in enumerate(pool[: run.callers])]
+            calls = [each.calls[run.call] for each in callers]
             _report({"ready": True})
-            if await asyncio.to_thread(sys.stdin.readline) != "go\n":
-                return
-            outcome = await repeat([each.calls[run.call] for each in callers], run)
-            _report({"outcome": outcome.to_wire()})
+            if (start := await asyncio.to_thread(sys.stdin.readline)) == "go\n":
+                _report({"outcome": (await repeat(calls, run)).to_wire()})
+            elif start:
+                _report({"calls": await offer(calls, json.loads(start))})
 
 
 def _report(message: dict[str, object]) -> None:
@@ -126,4 +164,4 @@ def _report(message: dict[str, object]) -> None:
 
 
 if __name__ == "__main__":
-    uvloop.run(serve(sys.argv[1], int(sys.argv[2])))
+    uvloop.run(serve(sys.argv[1], int(sys.argv[2]), float(sys.argv[3])))

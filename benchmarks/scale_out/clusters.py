@@ -18,10 +18,10 @@ from benchmarks.etcd.build import build
 from benchmarks.etcd.cases import CALLERS_PER_ETCD_CLIENT, RunSize, go_command
 from benchmarks.etcd.cluster import EtcdCluster
 from benchmarks.scale_out import callers
-from benchmarks.scale_out.callers import KEYS, TIMEOUT_S, VALUE_BYTES, Run, tagged_key_of
+from benchmarks.scale_out.callers import KEYS, TIMEOUT_S, VALUE_BYTES, Call, Run, tagged_key_of
 from benchmarks.support.cgroups import CpuQuota, cpu_quota
 from benchmarks.support.clients import ClientProcess
-from benchmarks.support.local import pids, put_keys, spread_leaders
+from benchmarks.support.local import pids, put_keys, spread_leaders, terms
 from benchmarks.support.procfs import exact_cpu_seconds, idle_seconds
 from kvstore import Client, LocalCluster
 
@@ -66,6 +66,8 @@ class Cluster:
     pids: Sequence[int]
     load: Callable[[Run], AbstractContextManager[ClientProcess]]
     """Gives a run to a client process."""
+    terms: Callable[[], int]
+    """Returns the sum of the terms of all Raft groups."""
     leader: Callable[[], int] = lambda: 0
     """Returns the position of a node that leads."""
 
@@ -111,6 +113,14 @@ class LimitedCluster:
             1 - idle / (os.cpu_count() or 1),
         )
 
+    def offer(self, run: Run, arrivals: Sequence[float]) -> list[Call]:
+        """Makes a call at each of the times, through a random caller. Raises ClientFailed."""
+        with self._cluster.load(run) as client:
+            client.wait_ready()
+            client.send(json.dumps(arrivals))
+            ended = client.receive(max(arrivals, default=0) + 4 * TIMEOUT_S)
+        return [Call(*fields) for fields in ended["calls"]]
+
 
 def _clocks(processes: Sequence[int]) -> list[float]:
     return [time.monotonic(), idle_seconds(), *map(exact_cpu_seconds, processes)]
@@ -125,15 +135,17 @@ def limited(start: AbstractContextManager[Cluster], share: float) -> Iterator[Li
 
 
 @contextmanager
-def kvstore_cluster(nodes: int, partitions: int, clients: int) -> Iterator[Cluster]:
+def kvstore_cluster(
+    nodes: int, partitions: int, clients: int, timeout_s: float = TIMEOUT_S
+) -> Iterator[Cluster]:
     """Runs kvstore, and a process with this many connected clients."""
     with LocalCluster(nodes, partitions=partitions) as cluster, ExitStack() as stack:
         put_keys(cluster.endpoints, KEYS, VALUE_BYTES)
         with Client(cluster.endpoints, timeout_s=TIMEOUT_S) as kv:
             kv.put_many({tagged_key_of(number): os.urandom(VALUE_BYTES) for number in range(KEYS)})
         spread_leaders(cluster)
-        line = (sys.executable, "-P", callers.__file__, cluster.endpoints, str(clients))
-        process = ClientProcess(line)
+        options = (cluster.endpoints, str(clients), str(timeout_s))
+        process = ClientProcess((sys.executable, "-P", callers.__file__, *options))
         stack.callback(process.kill)
         process.wait_ready()
 
@@ -142,11 +154,22 @@ def kvstore_cluster(nodes: int, partitions: int, clients: int) -> Iterator[Clust
             process.send(json.dumps(asdict(run)))
             yield process
 
-        yield Cluster(pids(cluster), load)
+        yield Cluster(pids(cluster), load, lambda: _sum_of_terms(cluster.endpoints, partitions))
+
+
+def _sum_of_terms(endpoints: str, partitions: int) -> int:
+    """Waits until the meta group and each partition have a leader, which knows the term."""
+    deadline_s = time.monotonic() + 2 * TIMEOUT_S
+    with Client(endpoints, timeout_s=TIMEOUT_S) as kv:
+        while len(found := terms(kv.status())) <= partitions:
+            if time.monotonic() > deadline_s:
+                raise SystemExit(f"a group has had no leader for {2 * TIMEOUT_S} s")
+            time.sleep(0.5)
+    return sum(found.values())
 
 
 @contextmanager
-def etcd_cluster(nodes: int) -> Iterator[Cluster]:
+def etcd_cluster(nodes: int, timeout_s: float = TIMEOUT_S) -> Iterator[Cluster]:
     """Runs etcd with one thread for Go code on each node, as on a machine with one core."""
     program = build()
     with (
@@ -160,7 +183,7 @@ def etcd_cluster(nodes: int) -> Iterator[Cluster]:
             clients = ceil(run.callers / (CALLERS_PER_ETCD_CLIENT if run.shares_clients else 1))
             options = (
                 *("-op", run.call, "-callers", str(run.callers), "-connections", str(clients)),
-                *("-seed", str(run.seed), "-timeout", f"{TIMEOUT_S}s"),
+                *("-seed", str(run.seed), "-timeout", f"{timeout_s}s"),
             )
             process = ClientProcess(go_command(program, etcd.endpoints, size, options, more))
             try:
@@ -171,4 +194,4 @@ def etcd_cluster(nodes: int) -> Iterator[Cluster]:
         with load(Run("get", 1, 0, 0, 0), "-load") as loader:
             loader.wait_ready()
         etcd.restart()  # the preload enlarges its read buffer, which never shrinks
-        yield Cluster(etcd.pids, load, etcd.leader)
+        yield Cluster(etcd.pids, load, etcd.term, etcd.leader)

@@ -121,8 +121,6 @@ class Measurement:
     outcome: LoadResult
     server_cpu_s: float
     client_cpu_s: float
-    ended_s: float
-    """When the last client finished, on the monotonic clock."""
 
     def summary(self) -> dict[str, object]:
         """Returns the outcome's summary, plus the CPU seconds per 1,000 operations."""
@@ -163,6 +161,5 @@ def measure_and_keep(
     watched = (servers, [client.pid for client in clients])
     before = [cpu_seconds_of(pids) for pids in watched]
     outcomes = [client.outcome(seconds + _GRACE_S) for client in clients]
-    ended_s = time.monotonic()
     spent = [cpu_seconds_of(pids) - was for pids, was in zip(watched, before, strict=True)]
-    return Measurement(merge_results(outcomes), spent[0], spent[1], ended_s)
+    return Measurement(merge_results(outcomes), spent[0], spent[1])

@@ -6,13 +6,11 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
-from benchmarks.overload import IN_A_ROW, RECOVERY_S_MAX, delivered, recover
 from benchmarks.quiet.run import MeasuredNode
 from benchmarks.scaling import comparisons
 from benchmarks.soak import LIMITS, SAMPLES_MIN, problems, trends
@@ -22,12 +20,9 @@ from benchmarks.support.local import elections, terms, wait_until_idle
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import Pairs, markdown_table
-from kvstore.client import Client, ClusterStatus, GroupStatus
+from kvstore.client import ClusterStatus, GroupStatus
 from kvstore.cluster.ids import GroupId
 from tests.support.linux import needs_proc
-
-NO_CLIENT = cast("Client", None)
-
 
 # Waiting until nodes are idle
 
@@ -105,50 +100,7 @@ def test_a_trend_needs_a_minimum_number_of_samples() -> None:
         trends(samples([1.0] * (SAMPLES_MIN - 1)))
 
 
-# Overload
-
-
-class Puts:
-    """Fake puts with scripted latencies, on a fake clock."""
-
-    def __init__(self, takes_ms: Iterator[float | None]) -> None:
-        self.now_s = 0.0
-        self._takes_ms = takes_ms
-
-    def clock_s(self) -> float:
-        return self.now_s
-
-    def put(self, _client: Client, _number: int) -> int | None:
-        took_ms = next(self._takes_ms)
-        self.now_s += (1000.0 if took_ms is None else took_ms) / 1000
-        return None if took_ms is None else int(took_ms * 1e6)
-
-
-def recovered(*takes_ms: float | None, then: float | None) -> float | None:
-    def all_of_them() -> Iterator[float | None]:
-        yield from takes_ms
-        while True:
-            yield then
-
-    puts = Puts(all_of_them())
-    return recover(NO_CLIENT, 10_000_000, puts.put, puts.clock_s)
-
-
-def test_recovery_time_ends_at_the_first_of_many_fast_puts_in_a_row() -> None:
-    assert recovered(then=5.0) == 0.0
-    assert recovered(500.0, None, then=5.0) == pytest.approx(1.5)
-    quick = [5.0] * (IN_A_ROW - 1)
-    assert recovered(*quick, 500.0, then=5.0) == pytest.approx(0.595)
-
-
-def test_there_is_no_recovery_time_if_puts_never_become_fast() -> None:
-    assert recovered(then=500.0) is None
-    assert recovered(then=None) is None
-    assert RECOVERY_S_MAX < 600
-
-
-def test_the_delivered_rate_counts_only_calls_completed_while_load_was_offered() -> None:
-    assert delivered([10, 20, 30, 500], 3.5) == 20
+# Elections
 
 
 def test_elections_are_counted_as_term_increases() -> None:

@@ -1,0 +1,85 @@
+"""Draws panels with a line for each store, side by side, as SVG text. Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from statistics import median
+from typing import Final
+
+from kvstore.proof.report.chart import round_up
+
+_COLORS: Final = {"kvstore": "#1f6fb4", "etcd": "#d1661f"}
+_WIDTH: Final = 880
+_TOP: Final = 62
+_BOTTOM: Final = 232
+_HEIGHT: Final = 274
+_CAPTION_HEIGHT: Final = 17
+
+
+@dataclass(frozen=True, slots=True)
+class Panel:
+    """One pair of axes."""
+
+    title: str
+    x_label: str
+    x_ticks: Sequence[float]
+    """In ascending order. The first and the last are the ends of the axis."""
+    lines: Mapping[str, Mapping[float, Sequence[float]]]
+    """For each store and x, the value in each round."""
+    y_format: str = ",.0f"
+    captions: Mapping[str, str] = field(default_factory=dict)
+    """For each store, a text below the panel."""
+
+
+def image(note: str, panels: Sequence[Panel]) -> str:
+    """Returns an image of the medians, with a bar for the range of the rounds."""
+    height = _HEIGHT + _CAPTION_HEIGHT * max(len(each.captions) for each in panels)
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {height}"'
+        ' font-family="sans-serif" font-size="13">',
+        f'<rect width="{_WIDTH}" height="{height}" fill="#fff"/>',
+        _text(12, 22, note, "start"),
+    ]
+    for position, (store, color) in enumerate(_COLORS.items()):
+        parts.append(_text(_WIDTH - 160 + 90 * position, 22, f"● {store}", "start", color))
+    width = _WIDTH // len(panels)
+    for position, panel in enumerate(panels):
+        parts += _panel(position * width + 56, (position + 1) * width - 12, panel)
+    return "\n".join([*parts, "</svg>\n"])
+
+
+def _panel(left: int, right: int, panel: Panel) -> Iterator[str]:
+    highest = (max(runs) for each in panel.lines.values() for runs in each.values())
+    top, middle, ticks = round_up(max(highest, default=0)), (left + right) / 2, panel.x_ticks
+
+    def x(value: float) -> float:
+        return left + 10 + (right - left - 20) * (value - ticks[0]) / (ticks[-1] - ticks[0])
+
+    def y(value: float) -> float:
+        return _BOTTOM - (_BOTTOM - _TOP) * value / top
+
+    yield _text(middle, _TOP - 12, panel.title)
+    yield _text(middle, _BOTTOM + 34, panel.x_label)
+    for row, (store, caption) in enumerate(panel.captions.items(), 1):
+        yield _text(middle, _BOTTOM + 34 + row * _CAPTION_HEIGHT, caption, color=_COLORS[store])
+    yield from (_text(x(tick), _BOTTOM + 17, str(tick)) for tick in ticks)
+    for value in (0, top / 2, top):
+        yield _line([(left, y(value)), (right, y(value))], "#ddd", 1)
+        yield _text(left - 5, y(value) + 4, format(value, panel.y_format), "end")
+    for store, series in panel.lines.items():
+        color = _COLORS[store]
+        points = [(x(at), y(median(runs))) for at, runs in series.items()]
+        yield _line(points, color, 2)
+        for (across, up), runs in zip(points, series.values(), strict=True):
+            yield _line([(across, y(min(runs))), (across, y(max(runs)))], color, 1)
+            yield f'<circle cx="{across:.1f}" cy="{up:.1f}" r="3.5" fill="{color}"/>'
+
+
+def _line(points: Sequence[tuple[float, float]], color: str, width: int) -> str:
+    text = " ".join(f"{x:.1f},{y:.1f}" for x, y in points)
+    return f'<polyline points="{text}" fill="none" stroke="{color}" stroke-width="{width}"/>'
+
+
+def _text(x: float, y: float, text: str, anchor: str = "middle", color: str = "#222") -> str:
+    return f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}" fill="{color}">{text}</text>'
