@@ -62,6 +62,7 @@ class NodeEnvironment:
         self._map: ClusterMap | None = None
         """The node's cluster map after its last round."""
         self._roles: dict[GroupId, Role] = {}
+        self._commits: dict[GroupId, int] = {}
         self._last_counts = (0, 0, 0)
         """The counts of sent messages, log syncs and replicas when roles were last checked."""
         self._last_stream = cluster.kernel.now_ns
@@ -104,6 +105,7 @@ class NodeEnvironment:
             machine.server = OldReleaseServer(loop, machine.name, machine.level)
         else:
             machine.server = SimulatedServer(loop, machine.name)
+        machine.server.cpu = machine.cpu
         return machine.server
 
     def _read_engine(self, folder: str) -> AbstractContextManager[Engine | None]:
@@ -174,7 +176,7 @@ class NodeEnvironment:
 
         def run() -> None:
             round_()
-            machine.cpu.charge_round(loop)
+            machine.cpu.charge_round(loop, self._take_new_entries())
             if (
                 machine.is_wiped_impostor
                 and machine.running is not None
@@ -187,6 +189,17 @@ class NodeEnvironment:
                 self._on_round(machine.running.host)
 
         loop.call_soon(run)
+
+    def _take_new_entries(self) -> int:
+        """Returns the log entries that the node has committed since the last round, if they cost
+        CPU time."""
+        machine = self._machine
+        if not machine.cpu.costs.entry_ns or machine.running is None:
+            self._commits = {}
+            return 0
+        before, replicas = self._commits, machine.running.host.replicas
+        self._commits = {group: each.core.commit for group, each in replicas.items()}
+        return sum(max(0, now - before.get(group, now)) for group, now in self._commits.items())
 
     def _on_round(self, host: Host) -> None:
         """Records a finished round of the node's work in the trace, and runs the checkers."""

@@ -177,11 +177,15 @@ class SimulatedChannel:
         target = directory.machine_at(address)
         reply = partial(network.send_packet, target, source)
 
+        def accept(server: SimulatedServer) -> None:
+            server.cpu.charge(server.loop, server.cpu.costs.connection_ns)
+            reply(partial(on_accepted, server))
+
         def on_request() -> None:
             server = directory.server_on(target)
             # Two nodes may have swapped addresses while the request was in flight.
             if server is not None and directory.machine_at(address) == target:
-                server.loop.deliver(partial(reply, partial(on_accepted, server)))
+                server.loop.deliver(partial(accept, server))
             elif directory.has_power(target):
                 reply(on_refused)
 

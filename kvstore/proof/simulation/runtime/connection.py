@@ -272,7 +272,12 @@ class SimulatedConnection:
         if self._pinged_s is None:
             self._pinged_s = self._loop.time()
         answer = partial(self._carry_to_client, self._on_pong)
-        reply = partial(self._to_client.write, _FRAME_BYTES, answer, overtakes=True)
+        server = self._server
+
+        def reply() -> None:
+            server.cpu.charge(server.loop, server.cpu.costs.ping_ns)
+            self._to_client.write(_FRAME_BYTES, answer, overtakes=True)
+
         self._to_server.write(_FRAME_BYTES, partial(self._carry_to_server, reply), overtakes=True)
 
     def _on_pong(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from math import ceil
 from typing import Final
 
@@ -9,40 +10,76 @@ from kvstore.proof.simulation.runtime.kernel import NS_PER_S
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 
 ROUND_NS: Final = 1_000_000
-"""The CPU time that a round is charged. It is far more than on real nodes, so that the few calls of
-a simulation exhaust a quota."""
-_PERIOD_NS: Final = NS_PER_S // 10
+
+
+@dataclass(frozen=True, slots=True)
+class WorkCosts:
+    """The CPU time that a node is charged for each kind of work, and the period of its quota."""
+
+    period_ns: int
+    round_ns: int
+    entry_ns: int = 0
+    """For each log entry that a replica stores and applies."""
+    call_ns: int = 0
+    section_ns: int = 0
+    """For each partition's share of a `Batch` call."""
+    ping_ns: int = 0
+    connection_ns: int = 0
+
+
+ONLY_ROUNDS: Final = WorkCosts(period_ns=100_000_000, round_ns=ROUND_NS)
+"""A round costs far more than on real nodes, so that the few calls of a run exhaust a quota."""
+ALL_WORK: Final = WorkCosts(
+    period_ns=20_000_000,
+    round_ns=300_000,
+    entry_ns=250_000,
+    call_ns=300_000,
+    section_ns=150_000,
+    ping_ns=80_000,
+    connection_ns=600_000,
+)
+"""About the costs of an interpreted node. Needless calls then slow a node down, as in reality."""
 
 
 class SimulatedCpu:
     """Counts a node's CPU time, and throttles the node as a cgroup does.
 
-    Work takes no virtual time. But a process that has used its `share` of a period of 100 ms stops
-    until enough periods have begun to pay for that work. So an idle node is not slow.
+    A process that has used its `share` of a period stops until enough periods have begun to pay for
+    that work. So the work of a busy node takes virtual time, and an idle node is not slow.
     """
 
     def __init__(self) -> None:
         self.share: float | None = None
         """The share of a core that the node may use; None if it has no limit."""
+        self.costs = ONLY_ROUNDS
         self._used_ns = 0
         self._period = 0
         self._debt_ns = 0
+
+    def limit(self, share: float | None, costs: WorkCosts = ONLY_ROUNDS) -> None:
+        """Sets the quota, and what work costs from now on."""
+        self.share, self.costs = share, costs
+        self._period = self._debt_ns = 0
 
     def used_s(self) -> float:
         """Returns the CPU time so far."""
         return self._used_ns / NS_PER_S
 
-    def charge_round(self, loop: ProcessLoop) -> None:
-        """Charges a round to the process of `loop`, and stops that process if it is over quota."""
-        self._used_ns += ROUND_NS
-        if self.share is None:
+    def charge_round(self, loop: ProcessLoop, entries: int = 0) -> None:
+        """Charges a round that has committed `entries` log entries."""
+        self.charge(loop, self.costs.round_ns + entries * self.costs.entry_ns)
+
+    def charge(self, loop: ProcessLoop, cost_ns: int) -> None:
+        """Charges work to the process of `loop`, and stops that process if it is over quota."""
+        self._used_ns += cost_ns
+        if self.share is None or not cost_ns:
             return
-        now_ns, quota_ns = loop.kernel.now_ns, ceil(self.share * _PERIOD_NS)
-        period = now_ns // _PERIOD_NS
-        self._debt_ns = max(0, self._debt_ns - (period - self._period) * quota_ns) + ROUND_NS
+        now_ns, period_ns = loop.kernel.now_ns, self.costs.period_ns
+        quota_ns, period = ceil(self.share * period_ns), now_ns // period_ns
+        self._debt_ns = max(0, self._debt_ns - (period - self._period) * quota_ns) + cost_ns
         self._period = period
         if periods := self._debt_ns // quota_ns:
             loop.pause()
             loop.kernel.schedule_after(
-                ((period + periods) * _PERIOD_NS - now_ns + 1000) / NS_PER_S, loop.resume
+                ((period + periods) * period_ns - now_ns + 1000) / NS_PER_S, loop.resume
             )

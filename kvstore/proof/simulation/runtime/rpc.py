@@ -16,8 +16,10 @@ from typing import Any, Final
 from grpc_health.v1.health_pb2 import HealthCheckRequest
 
 from kvstore.codec.byteslist import encode_list
+from kvstore.generated.kvstore.v1.kv_pb2 import BatchRequest
 from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
+from kvstore.proof.simulation.runtime.cpu import SimulatedCpu
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, Login
@@ -173,6 +175,8 @@ class SimulatedServer:
     def __init__(self, loop: ProcessLoop, machine: str) -> None:
         self.loop: Final = loop
         self.machine: Final = machine
+        self.cpu = SimulatedCpu()
+        """The CPU that is charged for calls, pings and connections."""
         self._methods: dict[str, Handler] = {}
         self._calls: dict[CallKey, asyncio.Task[None]] = {}
         self._streams: dict[StreamKey, PeerStreamContext | CallFailed] = {}
@@ -273,7 +277,10 @@ class SimulatedServer:
     ) -> None:
         handler = self._methods[method]
         try:
-            response = await handler.serve(handler.decode(request), context)
+            message, costs = handler.decode(request), self.cpu.costs
+            sections = len(message.bodies) if isinstance(message, BatchRequest) else 0
+            self.cpu.charge(self.loop, costs.call_ns + sections * costs.section_ns)
+            response = await handler.serve(message, context)
         except CallFailed as end:
             respond(end)
         else:
