@@ -243,7 +243,7 @@ async def test_close_completes_although_a_call_was_cancelled_before_it_started(
 ) -> None:
     kv = await connected(cluster)
     write = asyncio.create_task(kv.put("key", "value"))
-    while not (calls := [call for lane in fake.dispatcher_of(kv).lanes for call in lane._calls]):
+    while not (calls := [call for lane in fake.dispatcher_of(kv).lanes for call in lane.calls]):
         await asyncio.sleep(0)
     for call in calls:
         assert call.response is not None
