@@ -104,6 +104,8 @@ class LinkProbe:
     """The groups for which the sender has no memory for more entries."""
     unfit_reason: str = ""
     """Why the sender should not lead. Peers pass it on while the sender is too slow to say so."""
+    overload_ms: int = 0
+    """The sender's delay while it is overloaded (overload.py), or else 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,6 +173,7 @@ class LinkMeter:
         self.has_backlog = False
         self.paused_groups: tuple[GroupId, ...] = ()
         self.unfit_reason = ""
+        self.overload_ms = 0
         self._contacts = contacts
         self._interval_s = config.heartbeat_ticks * tick_s
         self._cut_ticks = CUT_PERIODS * config.election_ticks_min
@@ -259,6 +262,7 @@ class LinkMeter:
             self.has_backlog,
             self.paused_groups,
             self.unfit_reason,
+            self.overload_ms,
         )
 
     def _is_padding_due(self, link: _Link) -> bool:

@@ -119,6 +119,13 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} is short of CPU, and should not lead."
 
+      - alert: KvstoreNodeOverloaded
+        expr: avg_over_time(kvstore_overloaded[2m]) > 0.5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} is overloaded, and holds new work back."
+
       - alert: KvstoreNodeBusy
         expr: rate(kvstore_round_duration_seconds_sum[5m]) > 0.8
         for: 15m

@@ -414,7 +414,7 @@ class AsyncReader(ClientBase[V]):
         """
         self._usage.range("scan", prefix, start, end)
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
-        options = (consistent, consistency, receipts, timeout_s)
+        options = (consistent, consistency, receipts, timeout_s, self._needs_tickets)
         convert = key_and_value(self._prefix, self._value_of)
         return begin_scan(self._core, self._prefix, convert, request, *options)
 
@@ -451,7 +451,7 @@ class AsyncReader(ClientBase[V]):
             keys_only=True,
             separator=separator,
         )
-        options = (consistent, consistency, receipts, timeout_s)
+        options = (consistent, consistency, receipts, timeout_s, self._needs_tickets)
         return begin_scan(self._core, self._prefix, only_key, request, *options)
 
     def scan_records(
@@ -471,7 +471,7 @@ class AsyncReader(ClientBase[V]):
         """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
         self._usage.range("scan_records", prefix, start, end)
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
-        options = (consistent, consistency, receipts, timeout_s)
+        options = (consistent, consistency, receipts, timeout_s, self._needs_tickets)
         return begin_scan(
             self._core,
             self._prefix,
@@ -511,7 +511,12 @@ class AsyncReader(ClientBase[V]):
         self._usage.range("count", prefix, start, end)
         key_range = parse_range(self._prefix, prefix, start, end)
         return await count_keys(
-            self._core, key_range, progress, checked_receipts(receipts), timeout_s
+            self._core,
+            key_range,
+            progress,
+            checked_receipts(receipts),
+            timeout_s,
+            self._needs_tickets,
         )
 
     def snapshot(self, *, timeout_s: float | None = None) -> AsyncSnapshot[V]:

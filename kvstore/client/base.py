@@ -34,6 +34,8 @@ class ClientBase(Generic[V]):
         # Without a codec, V is bytes.
         self._value_of: Callable[[bytes | str, bytes], V] = value_of  # type: ignore[assignment]
         self._usage = UsageChecks(core.keys_in_use, b"", is_on=True)
+        self._needs_tickets = True
+        """False if its owner decides when work may begin in an overload (dispatch/tickets.py)."""
 
     if not TYPE_CHECKING:
 
@@ -55,11 +57,16 @@ class ClientBase(Generic[V]):
         return view
 
     def _for_own_calls(self) -> Any:
-        """Returns a view of this client without codec and usage checks, as locks need it."""
+        """Returns a view of this client without codec, usage checks and tickets, for locks."""
         view: ClientBase[Any] = copy(self)
-        view._codec, view._value_of = None, value_of
+        view._codec, view._value_of, view._needs_tickets = None, value_of, False
         switch_off_usage_checks(view)
         return view
+
+    def _is_overloaded(self) -> bool:
+        """Returns whether a node has recently said that it is overloaded."""
+        dispatcher = self._core.dispatcher
+        return dispatcher is not None and bool(dispatcher.delays.overloaded())
 
     def _add_prefix(self, prefix: bytes) -> None:
         self._prefix += prefix

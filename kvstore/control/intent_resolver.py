@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -28,6 +28,7 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.routing import partition_for
 from kvstore.codec.steps import (
     HOLD_MS_MAX,
+    INTENT_MS_MAX,
     Resolve,
     TxnStatus,
     TxnStatusKind,
@@ -35,6 +36,7 @@ from kvstore.codec.steps import (
     encode_forget,
     encode_resolve,
 )
+from kvstore.control.pending_resolves import PendingResolves
 from kvstore.errors import KVStoreError, Unavailable
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
@@ -43,6 +45,10 @@ from kvstore.storage.state.intents import Intent
 
 ABANDONED_AFTER_MS = 500
 """An intent older than this is assumed to be abandoned by its client."""
+_CLEANUP_MS_MAX: Final = 5000
+_DELAYS_PER_CLEANUP: Final = 12
+"""At a busy node, an intent must also be older than this many of the node's delays. The check still
+begins in time to abort an undecided transaction after INTENT_MS_MAX."""
 _COMMITS_KEPT: Final = 3
 """A client has this many times ABANDONED_AFTER_MS to delete the status of its commit."""
 ABORTS_KEPT_MS = 60_000
@@ -81,17 +87,22 @@ class IntentResolver:
     Acts only on the partitions that this node leads.
     """
 
-    def __init__(self, host: Host, client: AsyncClient, tick_ms: int) -> None:
+    def __init__(
+        self, host: Host, client: AsyncClient, tick_ms: int, delay_ms: Callable[[], int]
+    ) -> None:
         """Creates a resolver for the partitions that `host` leads.
 
-        `client` sends the requests to other partitions, wherever they are led.
+        `client` sends the requests to other partitions, wherever they are led. `delay_ms` returns
+        how long calls take because this node is busy (cluster/overload.py).
         """
         self._host = host
         self._client = client
         self._tick_ms = tick_ms
+        self._delay_ms = delay_ms
         self._ticks = 0
         self._status_checks: dict[tuple[GroupId, bytes], asyncio.Task[None]] = {}
         """The running status checks, by group and transaction id."""
+        self._resolves: dict[GroupId, PendingResolves] = {}
         self._forgetting: dict[GroupId, asyncio.Task[None]] = {}
         self._piece_turn = asyncio.Lock()
         """Held while a piece of a large transaction is being applied."""
@@ -122,17 +133,45 @@ class IntentResolver:
             state = replica.state
             if state is None or not replica.is_leader:
                 self._first_seen_at.pop(group, None)
+                self._resolves.pop(group, None)
                 continue
-            if len(state.intents):
-                clock_ms = self._host.clock_ms(replica)
-                for intent in state.intents.transactions():
-                    if (
-                        clock_ms - intent.clock_ms >= ABANDONED_AFTER_MS
-                        and len(self._status_checks) < _TASKS_MAX
-                    ):
-                        self.start_status_check(replica, intent)
+            if len(state.intents) or group in self._resolves:
+                self._check_old_intents(replica, state.intents.transactions())
             if len(state.txn_statuses) and group not in self._forgetting:
                 self._clean_up_txn_statuses(replica)
+
+    def _check_old_intents(self, replica: Replica, intents: Sequence[Intent]) -> None:
+        """Asks for the outcome of each intent that seems abandoned, unless that is known."""
+        resolves, clock_ms = self._resolves_of(replica), self._host.clock_ms(replica)
+        resolves.keep_only(intents)
+        if not intents:
+            del self._resolves[replica.group]
+        age_ms_min = min(self._abandoned_after_ms, INTENT_MS_MAX)
+        for intent in intents:
+            is_due = clock_ms - intent.clock_ms >= age_ms_min and not resolves.knows(intent)
+            if is_due and len(self._status_checks) < _TASKS_MAX:
+                self.start_status_check(replica, intent)
+        self._resolve_abandoned(replica)
+
+    def _resolves_of(self, replica: Replica) -> PendingResolves:
+        resolves = self._resolves.get(replica.group)
+        if resolves is None or not resolves.is_for(replica):
+            resolves = self._resolves[replica.group] = PendingResolves(replica)
+        return resolves
+
+    def _resolve_abandoned(self, replica: Replica) -> None:
+        """Proposes the resolves that no read waits for, and that their clients have not sent."""
+        resolves = self._resolves.get(replica.group)
+        if resolves is None or not resolves.is_for(replica) or replica.snapshot_pauses:
+            return
+        with self._host.guard:
+            before_ms = self._host.clock_ms(replica) - self._abandoned_after_ms
+            resolves.propose_due(before_ms, partial(self._propose, replica, OperationKind.RESOLVE))
+
+    @property
+    def _abandoned_after_ms(self) -> int:
+        """How long a live client may need for its next steps, at this node's delay."""
+        return max(ABANDONED_AFTER_MS, min(_DELAYS_PER_CLEANUP * self._delay_ms(), _CLEANUP_MS_MAX))
 
     # Intents, which their primary partitions decide
 
@@ -160,7 +199,9 @@ class IntentResolver:
         requests = intent_reads.take_waiting(*check_key)
         while True:
             intent = _first_intent(replica, intent.step.id) or intent
-            refusal, done_at = await self._check_and_resolve(replica, intent)
+            refusal, done_at = await self._check_and_resolve(
+                replica, intent, is_read=bool(requests)
+            )
             with self._host.guard:
                 if refusal is None:
                     intent_reads.resume(replica, intent, requests, done_at)
@@ -173,7 +214,7 @@ class IntentResolver:
                 return
 
     async def _check_and_resolve(
-        self, replica: Replica, intent: Intent
+        self, replica: Replica, intent: Intent, *, is_read: bool
     ) -> tuple[SectionResult | None, Index]:
         """Looks up the transaction of `intent`, and proposes to resolve the intent if decided.
 
@@ -181,6 +222,8 @@ class IntentResolver:
         The refusal is None unless reads of the locked keys cannot be served now. The index is
         that of the log entry that resolves the intent. It is 0 if there is a refusal, or if the
         transaction has not committed.
+
+        Unless reads wait (`is_read`), the resolve is left to `_resolve_abandoned`.
         """
         txn_id, primary = intent.step.id, intent.step.primary
         try:
@@ -195,6 +238,10 @@ class IntentResolver:
         if txn_status is None or not txn_status.is_decided:
             txn_status = await self._abort_if_overdue(replica, intent, txn_status)
         if txn_status is None or not txn_status.is_decided:
+            return None, Index(0)
+        if not is_read and not intent.step.piece:
+            self._resolves_of(replica).add(intent, self._resolve_step(replica, intent, txn_status))
+            asyncio.get_running_loop().call_soon(self._resolve_abandoned, replica)
             return None, Index(0)
         if txn_status.kind is TxnStatusKind.COMMITTED:
             if intent.step.piece:
@@ -323,7 +370,15 @@ class IntentResolver:
         return committed
 
     def _resolve(self, replica: Replica, intent: Intent, txn_status: TxnStatus) -> Index:
-        """Proposes to resolve `intent`; returns the entry's index, or 0 if that was refused."""
+        """Proposes to resolve `intent`, unless that is in the log already. Returns the entry's
+        index, or 0 if the proposal was refused."""
+        propose = partial(self._propose, replica, OperationKind.RESOLVE)
+        step = self._resolve_step(replica, intent, txn_status)
+        if intent.step.piece:
+            return propose([encode_resolve(step)])
+        return self._resolves_of(replica).propose_now(intent, step, propose)
+
+    def _resolve_step(self, replica: Replica, intent: Intent, txn_status: TxnStatus) -> Resolve:
         writes, number = 0, 0
         if txn_status.kind is TxnStatusKind.COMMITTED:
             writes = txn_status.writes
@@ -331,8 +386,7 @@ class IntentResolver:
             number = next((each for key, each in parts if self._group(key) == replica.group), 0)
             if intent.step.piece:  # a piece after the last one is a late copy
                 number = intent.index if intent.index <= number else 0
-        step = encode_resolve(Resolve(intent.step.id, number, writes))
-        return self._propose(replica, OperationKind.RESOLVE, [step])
+        return Resolve(intent.step.id, number, writes)
 
     # Transaction statuses, which are decided here
 
@@ -360,7 +414,9 @@ class IntentResolver:
                 del seen[txn_id]  # the age of a status counts from the decision
                 if not txn_status.is_leased_at(self._host.clock_ms(replica) - ABORTS_KEPT_MS):
                     aborts.append(encode_abort(txn_id))
-            elif age_ms >= (ABORTS_KEPT_MS if is_aborted else _COMMITS_KEPT * ABANDONED_AFTER_MS):
+            elif age_ms >= (
+                ABORTS_KEPT_MS if is_aborted else _COMMITS_KEPT * self._abandoned_after_ms
+            ):
                 old.append((txn_id, txn_status))
         if aborts:
             self._propose(replica, OperationKind.ABORT, aborts[:_TASKS_MAX])

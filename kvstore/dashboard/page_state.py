@@ -181,6 +181,8 @@ def _state(status: ClusterStatus, node: NodeStatus, *, is_draining: bool) -> str
         return "full"
     if node.unfit_reason or node.node_id in status.badly_linked_nodes:
         return "degraded"
+    if node.overload_ms:
+        return "overloaded"
     return "draining" if is_draining else "up"
 
 

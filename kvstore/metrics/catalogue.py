@@ -424,6 +424,13 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             alert_when="1 for most of ten minutes.",
         ),
         MetricFamily(
+            "kvstore_overloaded",
+            MetricKind.GAUGE,
+            "1 while the node gets more calls than it can serve, and holds new work back.",
+            lambda sources: int(sources.this_node.overload.is_overloaded),
+            alert_when="1 for most of two minutes.",
+        ),
+        MetricFamily(
             "kvstore_engine_write_duration_seconds",
             MetricKind.HISTOGRAM,
             "Duration of writes to the engine.",

@@ -39,6 +39,10 @@ class Server(Protocol):
         """Sets the status that health checks report."""
         ...
 
+    def announce_overload(self, delay_ms: int) -> None:
+        """Tells the connected clients, also the idle ones, that the node is overloaded."""
+        ...
+
     async def stop(self, grace_s: float | None) -> None:
         """Refuses new calls, and cancels those in flight after `grace_s` (None: at once)."""
         ...

@@ -66,7 +66,9 @@ from kvstore.replica.log.times import TickTimes
 from kvstore.replica.space import SpaceMonitor
 from kvstore.replica.traces import RequestTracer
 from kvstore.replica.watch.history import HistoryLimits
+from kvstore.service.load import LoadTracker
 from kvstore.service.node_context import NodeContext
+from kvstore.service.overload import OverloadControl
 from kvstore.service.rpc.refusing import KeyCallGate, refusing_handlers
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 
@@ -300,6 +302,7 @@ class Node:
     async def _start_services(self) -> None:
         """Starts the gRPC services and the tick timer. From then on, the node serves requests."""
         explicit = self._settings.model_dump(include={"zone", "weight"}, exclude_unset=True)
+        load = LoadTracker()
         self._this_node = NodeContext(
             host=self.host,
             node_id=NodeId(self._settings.node_id),
@@ -329,6 +332,8 @@ class Node:
             zone=explicit.get("zone"),
             weight=explicit.get("weight"),
             requirements=self._requirements,
+            load=load,
+            overload=OverloadControl(self.host, load, self._server.announce_overload),
         )
         self.metric_sources = MetricSources(
             this_node=self._this_node,
@@ -545,6 +550,7 @@ class Node:
         now_s = self._loop.time()
         lag_s = now_s - self._next_tick_s
         self._loop_lag.record(lag_s)
+        self._this_node.overload.tick(now_s, lag_s)
         self._next_tick_s = max(self._next_tick_s + tick_s, now_s)
         self._ticker = self._loop.call_at(self._next_tick_s, self._tick)
         self.host.tick()

@@ -71,7 +71,9 @@ class Services:
         if is_auth_on:  # the node resolves abandoned transactions under its own identity
             own = self._new_client(self._open_channel)
             cleanup.push_async_callback(own.aclose)
-        self.intent_resolver: Final = IntentResolver(host, own, settings.tick_ms)
+        self.intent_resolver: Final = IntentResolver(
+            host, own, settings.tick_ms, lambda: this_node.overload.delay_ms
+        )
         cleanup.push_async_callback(self.intent_resolver.close)
         backups = BackupService(this_node)
         cleanup.callback(backups.close)

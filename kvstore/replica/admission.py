@@ -14,7 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.cluster.errors import NO_MAJORITY_ADVICE
+from kvstore.cluster.errors import NO_MAJORITY_ADVICE, OVERLOADED
 from kvstore.cluster.ids import META_GROUP, ReplicaId, replica_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
@@ -58,6 +58,12 @@ _STALLED: Final = SectionResult(
     SectionStatus.UNAVAILABLE,
     detail="the node's disk cannot keep up with the writes, and requests wait until flushes and"
     " compactions have caught up: write more slowly, or use a faster disk",
+)
+_OVERLOADED: Final = SectionResult(
+    SectionStatus.UNAVAILABLE, detail=f"{OVERLOADED}, and the request timed out in a queue"
+)
+_NO_MAJORITY: Final = SectionResult(
+    SectionStatus.UNAVAILABLE, detail="no majority answered in time"
 )
 _DISK_TOO_SLOW: Final = SectionResult(
     SectionStatus.UNAVAILABLE,
@@ -172,7 +178,9 @@ class Admission:
         request.expiry_tick = min(tick, request.expiry_tick or tick)
         self._expiring.setdefault(min(tick, self._ticks + _KEPT_TICKS_MAX), []).append(request)
 
-    def tick(self, *, is_disk_busy: bool = False, is_stalled: bool = False) -> None:
+    def tick(
+        self, *, is_disk_busy: bool = False, is_stalled: bool = False, is_overloaded: bool = False
+    ) -> None:
         """Advances time, and fails the requests that expire.
 
         `is_disk_busy` says that the node waits for reads, behind which requests may be queued.
@@ -193,9 +201,7 @@ class Admission:
             elif request.waits_for_disk or is_disk_busy:
                 request.settle(_DISK_TOO_SLOW)
             else:
-                request.settle(
-                    SectionResult(SectionStatus.UNAVAILABLE, detail="no majority answered in time")
-                )
+                request.settle(_OVERLOADED if is_overloaded else _NO_MAJORITY)
 
     def not_leader_result(self, replica: Replica | None) -> SectionResult:
         """Returns the error response for a request that reached a node that is not the leader.

@@ -152,11 +152,8 @@ class ApplyQueue:
         the memory. The other half takes the entries that are already on their way."""
         if not self._bytes:
             return ()
-        sizes = {
-            group: each.log.excess_bytes(each.core.applied)
-            for group, each in self._replicas.items()
-            if each.core.applied < each.core.commit
-        }
+        behind = [self._replicas[group] for group in (*self._waiting, *self._at_disk)]
+        sizes = {each.group: each.log.excess_bytes(each.core.applied) for each in behind}
         half = self._logs_bytes // 2
         if sum(sizes.values()) <= half:
             return ()

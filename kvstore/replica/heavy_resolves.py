@@ -56,7 +56,7 @@ def resolves_ahead(
     total = 0
     for step in resolves:
         resolve = decode_resolve(step)
-        weight = 0 if resolve.id in discarded else _weight_of(state, resolve)
+        weight = 0 if resolve.id in discarded else weight_of(state, resolve)
         if not resolve.intent:
             discarded.add(resolve.id)
         if steps and total + weight > COMPLEX_WEIGHT_MAX:
@@ -98,7 +98,7 @@ def _shortest_ttl_ms(operations: Operations) -> int:
     return shortest_ms
 
 
-def _weight_of(state: PartitionState, resolve: Resolve) -> int:
+def weight_of(state: PartitionState, resolve: Resolve) -> int:
     """Estimates the work (codec/weight.py) of applying the prepared writes that `resolve` ends."""
     pieces = state.intents.pieces_of(resolve.id)
     if pieces and not resolve.intent:

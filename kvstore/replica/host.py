@@ -168,6 +168,11 @@ class Host:
         """The number of rounds (iterations of the host's main loop) so far."""
         return self._rounds.count
 
+    @property
+    def has_work(self) -> bool:
+        """Whether the next round is already scheduled."""
+        return self._scheduler.is_scheduled
+
     def take_longest_round_s(self) -> float:
         """Returns the seconds that the longest main loop iteration took since the last call."""
         return self._rounds.take_longest_s()
@@ -365,7 +370,9 @@ class Host:
         self.ticks += 1
         self._lost_files_ticks = self._lost_files_ticks + 1 if self.space.has_lost_files else 0
         self.admission.tick(
-            is_disk_busy=self.prefetcher.keys_waiting > 0, is_stalled=self.applies.is_stalled
+            is_disk_busy=self.prefetcher.keys_waiting > 0,
+            is_stalled=self.applies.is_stalled,
+            is_overloaded=self.links.overload_ms > 0,
         )
         if self.is_stopped:
             self.guard.tick()

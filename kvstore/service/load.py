@@ -127,6 +127,11 @@ class LoadTracker:
     def _totals(self) -> tuple[list[int], list[int], list[int]]:
         return self.reads, self.writes, self.bytes
 
+    @property
+    def operations(self) -> int:
+        """The number of reads and writes so far. A page of a scan counts as one read."""
+        return sum(self.reads) + sum(self.writes)
+
     def record_batch(
         self,
         request: pb.BatchRequest,

@@ -16,6 +16,7 @@ from kvstore.replica.host import Host
 from kvstore.replica.log.times import TickTimes
 from kvstore.security.requirements import SecurityRequirements
 from kvstore.service.load import LoadTracker
+from kvstore.service.overload import OverloadControl
 
 _limits: Final = lru_cache(maxsize=4)(Limits)
 """Every request needs the limits, and building a frozen dataclass is slow."""
@@ -52,6 +53,7 @@ class NodeContext:
     may."""
     rebuilds: Callable[[], int]
     """Returns how many times in a row the node has replaced damaged data."""
+    overload: OverloadControl
     addresses: Callable[[], Mapping[ReplicaId, str]] = dict
     """Returns the current addresses of all nodes, as far as this node knows them."""
     warnings: Callable[[], Sequence[str]] = tuple

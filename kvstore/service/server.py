@@ -49,6 +49,7 @@ from kvstore.service.rpc.listener import (
 REQUESTS_BYTES_MAX: Final = 4 * MESSAGE_BYTES_MAX
 """The default limit on the bytes of unanswered requests to a node."""
 _HOSTS_SHOWN: Final = 5
+_ANNOUNCEMENTS_PER_TURN: Final = 512
 _IDLE_S: Final = 60.0
 _PING_TIMEOUT_S: Final = 20.0
 """The timeout of a keepalive ping, which drops vanished callers (`Connection.keep_alive`)."""
@@ -196,6 +197,18 @@ class NodeServer:
     async def set_serving(self, *, serving: bool) -> None:
         """Sets the status that the gRPC health service reports: SERVING or NOT_SERVING."""
         self._health.set(is_serving=serving)
+
+    def announce_overload(self, delay_ms: int) -> None:
+        """Tells the connected clients, also the idle ones, that the node is overloaded."""
+        links, loop = list(self.links), asyncio.get_running_loop()
+
+        def announce_to_some() -> None:
+            for _ in range(min(len(links), _ANNOUNCEMENTS_PER_TURN)):
+                links.pop().announce_overload(delay_ms)
+            if links:
+                loop.call_soon(announce_to_some)
+
+        announce_to_some()
 
     async def stop(self, grace_s: float | None) -> None:
         """Refuses new calls, and cancels those in flight after `grace_s` (None: at once)."""

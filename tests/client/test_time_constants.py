@@ -7,12 +7,13 @@ from kvstore.client.dispatch import core, hedging
 from kvstore.client.lock import lock_queue, lock_wait, renewals
 from kvstore.client.snapshot import views
 from kvstore.client.sync import background, direct
-from kvstore.client.transport import channel, connection, map_refresh, retry
+from kvstore.client.transport import channel, connection, map_refresh, node_delays, retry
 from kvstore.client.txn import lease
 from kvstore.client.watch import feed, poll
+from kvstore.codec import steps
 from kvstore.net.http2 import connecting, dialer, keep_alive
 from kvstore.replica.reads import cluster_snapshots
-from kvstore.service import server
+from kvstore.service import overload, server
 
 
 def test_every_route_is_tried_before_the_client_gives_up_on_a_node() -> None:
@@ -42,6 +43,8 @@ def test_an_idle_poll_ends_before_the_near_cache_is_bypassed() -> None:
 
 def test_renewals_come_before_expiry() -> None:
     assert lease.RENEW_EVERY_S < lease.LEASE_S_MIN
+    assert lease.RENEW_EVERY_S_MAX < steps.INTENT_MS_MAX / 1000
+    assert overload.ANNOUNCE_EVERY_S < node_delays.REPORT_S_MAX
     assert lock_wait._QUEUED_PAUSE_S_MAX < lock_queue.MARKER_TTL_S_MIN
     assert views.KEEP_ALIVE_EVERY_S < cluster_snapshots.IDLE_S_MAX
 

@@ -52,6 +52,21 @@ tests:
           - exp_labels: {severity: warning, instance: n1}
             exp_annotations: {summary: "Node n1 is short of CPU, and should not lead."}
 
+  - name: a node that stays overloaded, and one that has met a short burst
+    interval: 15s
+    input_series:
+      - series: kvstore_overloaded{instance="n1"}
+        values: 0x20 1x20
+      - series: kvstore_overloaded{instance="n2"}
+        values: 0x30 1 1 0x8
+    alert_rule_test:
+      - {alertname: KvstoreNodeOverloaded, eval_time: 6m}
+      - alertname: KvstoreNodeOverloaded
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations: {summary: "Node n1 is overloaded, and holds new work back."}
+
   - name: a disk that loses 10 GB an hour, and has 100 GB left after 6 hours
     interval: 5m
     input_series:

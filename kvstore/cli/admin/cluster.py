@@ -25,9 +25,11 @@ from kvstore.cli.options import (
 from kvstore.cli.parser import Parser, integer
 from kvstore.cli.progress import progress
 from kvstore.client.admin.health import (
+    OVERLOAD_ADVICE,
     describe_degraded_links,
     describe_faulty_links,
     describe_missing_zones,
+    describe_overload,
     describe_read_only,
     describe_shared_machines,
     describe_survival,
@@ -116,6 +118,7 @@ def _print_status_json(status: ClusterStatus) -> None:
             "level": status.level,
             "healthy": status.is_healthy,
             "degraded": status.is_degraded,
+            "overloaded": bool(status.overloaded_nodes),
             "lacks_majority": status.lacks_majority,
             "survival": _survival_record(status),
             "security": as_record(security_of(status)),
@@ -157,8 +160,9 @@ def _survival_record(status: ClusterStatus) -> dict[str, object]:
 def _print_status(options: Options, status: ClusterStatus) -> None:
     # Scripts may match this line. The notes below it name the nodes.
     health = "healthy" if status.is_healthy else "not all nodes answer or not all partitions serve"
-    if status.is_healthy and status.is_degraded:
-        health += ", but degraded"
+    flaws = {"degraded": status.is_degraded, "overloaded": bool(status.overloaded_nodes)}
+    if status.is_healthy and any(flaws.values()):
+        health += ", but " + " and ".join(name for name in flaws if flaws[name])
     write_line(
         f"cluster {status.cluster_id}, map epoch {status.epoch}, level {status.level}: {health}"
     )
@@ -182,6 +186,8 @@ def _notes(status: ClusterStatus) -> Iterator[str]:
         yield f"note: {sentence}"
     if status.foreign_endpoints:
         yield f"note: {status.split}"
+    if overload := describe_overload(status):
+        yield f"note: {overload}: {OVERLOAD_ADVICE}"
     if degraded := describe_degraded_links(status):
         yield f"note: degraded: {degraded}: {describe_faulty_links(status)}"
     for node in status.nodes:

@@ -43,6 +43,7 @@ def add_simulate(parser: Parser) -> None:
       wide        like elastic, with 8 to 10 nodes
       mixed       all faults, while all features are used on the same twenty keys
       snapshots   the same, with snapshots and backups of the whole cluster all the time
+      overload    like mixed, while the nodes get more calls than they can serve
       thin-links  like mixed, beside large values; keys must be served while a fault lasts
       upgrade     like mixed, while nodes of older releases are replaced
       progress    no faults; a crowd keeps a key busy, and other calls must get a turn

@@ -27,7 +27,7 @@ class NodeFigures:
     node: str
     address: str
     state: str
-    """One of up, joining, draining, down, late, rejoining, full, unfit (to lead), or degraded."""
+    """One of up, joining, draining, down, late, rejoining, full, unfit, degraded or overloaded."""
     leads: int
     """The number of partitions that the node leads."""
     lag: int
@@ -49,7 +49,15 @@ class NodeFigures:
     @property
     def is_healthy(self) -> bool:
         """Whether the node needs no attention."""
-        return self.state not in {"down", "late", "rejoining", "full", "unfit", "degraded"}
+        return self.state not in {
+            "down",
+            "late",
+            "rejoining",
+            "full",
+            "unfit",
+            "degraded",
+            "overloaded",
+        }
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,8 +192,8 @@ def _state_of_node(status: ClusterStatus, node: NodeStatus) -> str:
         return "full"
     if node.node_id in status.badly_linked_nodes:
         return "degraded"
-    if node.unfit_reason:
-        return "unfit"
+    if node.unfit_reason or node.overload_ms:
+        return "unfit" if node.unfit_reason else "overloaded"
     own = status.shape.nodes.get(node.node_id) if status.shape else None
     if status.shape is None or own is None:
         return "up"

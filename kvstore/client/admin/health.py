@@ -26,6 +26,10 @@ if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, NodeStatus
     from kvstore.codec.read_only import ReadOnlyPrefix
 
+OVERLOAD_ADVICE: Final = (
+    "new transactions, listings and locks wait, and some may be refused. Make fewer calls, look for"
+    " hot keys with `kvstore hot`, or add nodes"
+)
 _NAMED_MAX: Final = 3
 _BEHIND_FROM_ENTRIES: Final = 2_000
 """A follower that lags by this many log entries is reported as catching up."""
@@ -348,6 +352,7 @@ def _summarize_all_reachable(status: ClusterStatus) -> HealthSummary:
         f" {pluralize(replicas, 'replica', 'replicas')} of each."
     )
     troubles = [
+        *_overload_warnings(status),
         *_link_warnings(status),
         *_disk_warnings(status),
         *_underreplication_warnings(status),
@@ -401,6 +406,20 @@ def _link_warnings(status: ClusterStatus) -> Iterator[str]:
             yield "Check the sender for swapping, CPU limits, crashes and network outages."
         else:
             yield "Check firewalls, packet loss and the MTU on these links."
+
+
+def describe_overload(status: ClusterStatus) -> str:
+    """Names the overloaded nodes; empty if there are none."""
+    names = status.overloaded_nodes
+    return (
+        f"{_format_names(names)} {'is' if len(names) == 1 else 'are'} overloaded" if names else ""
+    )
+
+
+def _overload_warnings(status: ClusterStatus) -> Iterator[str]:
+    if headline := describe_overload(status):
+        yield headline
+        yield f"{OVERLOAD_ADVICE[0].upper()}{OVERLOAD_ADVICE[1:]}."
 
 
 def _disk_warnings(status: ClusterStatus) -> Iterator[str]:

@@ -114,6 +114,8 @@ class NodeStatus:
     """The zone in the node's settings. If empty, the node keeps the zone that it had."""
     problem_kind: Literal["refused", "timeout"] | None = None
     """Whether nothing listens at the node's address, or the node is silent. None otherwise."""
+    overload_ms: int | None = None
+    """How long a small call takes at the node while the node is overloaded, and otherwise 0."""
 
     @property
     def is_reachable(self) -> bool:
@@ -233,6 +235,11 @@ class ClusterStatus:
         most = {name for name in ends if ends[name] == max(ends.values())}
         silent = {node.node_id for node in self.nodes if not node.is_reachable}
         return tuple(sorted(most & silent or most))
+
+    @property
+    def overloaded_nodes(self) -> tuple[NodeId, ...]:
+        """The nodes that get more calls than they can serve, and hold new work back."""
+        return tuple(node.node_id for node in self.nodes if node.overload_ms)
 
     @property
     def is_degraded(self) -> bool:

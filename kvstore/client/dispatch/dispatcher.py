@@ -45,6 +45,7 @@ from kvstore.client.dispatch.sections import (
     Section,
     WriteSection,
 )
+from kvstore.client.dispatch.tickets import Tickets
 from kvstore.client.dispatch.write_queue import WriteQueue, WriteSession
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import ConnectionPool, IsSuspected
@@ -57,7 +58,7 @@ from kvstore.client.transport.retry import (
     expired_while_locked,
 )
 from kvstore.cluster import levels
-from kvstore.cluster.errors import ASKED
+from kvstore.cluster.errors import ASKED, OVERLOADED
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.routing import partition_for
@@ -71,6 +72,7 @@ LOCKED_RETRY_S_MAX: Final = 0.03
 leader keeps new readers away from such a key only briefly, so the write must be retried soon."""
 DOUBT_STEP_S: Final = 1.0
 """How much time a write gets each time that its caller chooses to wait on (`wait_in_doubt`)."""
+_OVERLOADED: Final = AttemptFailure(OVERLOADED)
 _IDLE: Final = QueueState.IDLE
 """A cached enum member: every operation reads it, and enum lookups are slow."""
 
@@ -119,6 +121,8 @@ class Dispatcher:
         self.routing = Routing(random, self.loop.time, self.connections.is_down)
         self.refresher = MapRefresher(self.connections, self._addresses, self._on_map, random)
         self.indexes = KnownIndexes(self.routing, self.refresher, self.loop)
+        self.delays = self.connections.delays
+        self.tickets = Tickets(self.routing, self.connections, random)
         self._awaiting_index: set[WriteQueue] = set()
         self.sent_write: tuple[bytes, int] | None = None
         """The arguments of `WriteSession.resume`, if the client's first write is such a retry."""
@@ -591,7 +595,10 @@ class Dispatcher:
             for queue, section in lane.in_flight:
                 error = partial(expired_in_flight, lane.name, is_write, queue.failure)
                 earliest_s = min(earliest_s, section.expire(now_s, error))
+        failure = _OVERLOADED if self.delays.overloaded() else None
         for queue in self._queues:
+            if failure is not None and queue.failure is None and queue.has_pending:
+                queue.failure = failure
             earliest_s = min(earliest_s, queue.expire(now_s))
         for paused in self._paused:
             earliest_s = min(earliest_s, paused.expire(now_s, expired_while_locked))
@@ -636,6 +643,6 @@ class Dispatcher:
             for _, section in lane.in_flight:
                 section.fail(partial(closed_error, doubt))
         lanes = asyncio.gather(*(lane.close() for lane in self.lanes))
-        await asyncio.gather(lanes, self.refresher.close())
+        await asyncio.gather(lanes, self.refresher.close(), self.tickets.close())
         await asyncio.gather(*self._retiring.values())
         await self.connections.close()

@@ -73,7 +73,8 @@ class Hedging(SlowCallHandler):
     def _hedge_delay_s(self, call: BatchRpc) -> float:
         """Returns when to hedge `call`. A read soon leaves a replica that sends nothing at all."""
         is_silent = self._kind.allows_any_replica and not call.moved_s
-        return self.hedge_after_s(SLOW_S if is_silent else HEDGE_S_MIN)
+        usual_s = self.hedge_after_s(SLOW_S if is_silent else HEDGE_S_MIN)
+        return self._lane.stretched_s(usual_s, call)
 
     # --- progress
 

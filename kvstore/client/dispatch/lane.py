@@ -201,9 +201,8 @@ class Lane:
         self._loop = asyncio.get_running_loop()
         self.kind = kind
         self.node = node
-        self.name = f"{node.node_id} ({node.address})"
-        """The name of the node in error messages."""
         self.connection = connection
+        self._delays = connection.delays
         self.size = CallSize()
         self.queues: dict[PartitionId, Queue] = {}
         self.calls: dict[BatchRpc, None] = {}
@@ -227,6 +226,11 @@ class Lane:
         """Adds the trace context to a request, given its sections and the node's address."""
         self._flush_scheduled = False
         self._after_callers = after_callers
+
+    @property
+    def name(self) -> str:
+        """The name of the node in error messages."""
+        return f"{self.node.node_id} ({self.node.address}{self._delays.note(self.node.address)})"
 
     @property
     def in_flight(self) -> CallSections:
@@ -253,7 +257,8 @@ class Lane:
         for timer in (self._overdue_timer, self._early_timer):
             if timer is not None:
                 timer.cancel()
-        self.queues.clear()
+        for queue in list(self.queues.values()):
+            self.remove_queue(queue)
         for task in self._tasks():
             task.cancel()
         await self.drain()
@@ -298,6 +303,8 @@ class Lane:
         in_flight_bytes = sum([call.cost_bytes for call in self.calls])
         if len(self.calls) > EARLY_CALLS or in_flight_bytes > EARLY_BYTES_MAX:
             return
+        if self._delays.delay_s(self.node.address):
+            return  # the lane waits for the node after all
         due_s = max([call.started_s for call in self.calls]) + self._fastest_s / EARLY_CALLS
         # The first call follows at once. A timer may fire a little early.
         if len(self.calls) > 1 and self._loop.time() + 0.001 < due_s:
@@ -417,6 +424,8 @@ class Lane:
                 is_fastest = not 0 < self._fastest_s <= took_s
                 if is_fastest and kv_pb2.SECTION_STATUS_OK in response.statuses:
                     self._fastest_s = took_s
+                if response.delay_ms or self._delays.reports:
+                    self._record_delay(response, took_s)
                 self.responses.on_response(call, response)
             elif call.is_loser:
                 for queue, section in call.parts:
@@ -425,6 +434,12 @@ class Lane:
                 self.responses.on_call_failed(call.parts, error)
         finally:
             self._remove_call(call)
+
+    def _record_delay(self, response: kv_pb2.BatchResponse, took_s: float) -> None:
+        delay_ms = response.delay_ms
+        if response.is_overloaded:  # the node can only guess how long a request waits to be read
+            delay_ms = max(delay_ms, min(int(1000 * took_s), 2 * delay_ms))
+        self._delays.record(self.node.address, delay_ms, response.is_overloaded)
 
     def _build_request(self, parts: CallSections) -> kv_pb2.BatchRequest:
         partitions: list[PartitionId] = []
@@ -461,10 +476,10 @@ class Lane:
     # --- connecting
 
     async def _connect(self) -> None:
-        slow_s = 0.0 if self.connection.is_silent else SLOW_S
+        slow_s = 0.0 if self.connection.is_silent else self._delays.timer_s(SLOW_S)
         timer = self._loop.call_later(slow_s, self.hedging.on_slow_connection)
         try:
-            connected = await self.connection.connected(CONNECT_TIMEOUT_S)
+            connected = await self.connection.connected(self._delays.timer_s(CONNECT_TIMEOUT_S))
         finally:
             timer.cancel()
             self._connecting = None
@@ -487,6 +502,10 @@ class Lane:
     def _overdue_s(self) -> float:
         return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * self.usual_s))
 
+    def stretched_s(self, usual_s: float, call: BatchRpc) -> float:
+        """Returns how long to wait for `call`, if that is `usual_s` at a node without a delay."""
+        return self._delays.retry_timer_s(usual_s, self.node.address, call.ends_s - call.started_s)
+
     def _schedule_check(self) -> None:
         """Sets the timer for the calls in flight, unless the timer fires early enough.
 
@@ -495,9 +514,15 @@ class Lane:
         """
         now_s, overdue_s = self._loop.time(), self._overdue_s
         is_silent = self.connection.is_silent
-        due_s = next(iter(self.calls)).started_s + (_SILENT_SLOW_S if is_silent else SLOW_S)
+        oldest, slow_s = next(iter(self.calls)), _SILENT_SLOW_S if is_silent else SLOW_S
+        if self._delays.reports:
+            slow_s, overdue_s = (
+                self.stretched_s(slow_s, oldest),
+                self.stretched_s(overdue_s, oldest),
+            )
+        due_s = oldest.started_s + slow_s
         if due_s <= now_s:
-            due_s = now_s + (_SILENT_SLOW_S if is_silent else overdue_s)
+            due_s = now_s + (slow_s if is_silent else overdue_s)
         if self.queues and self._main is not None:
             due_s = min(due_s, self._main.started_s + overdue_s)
         if due_s < self._check_s:
@@ -518,13 +543,15 @@ class Lane:
             return
         now = self._loop.time()
         main = self._main
-        if main is not None and now >= main.started_s + self._overdue_s:
+        if main is not None and now >= main.started_s + self.stretched_s(self._overdue_s, main):
             self._main = None
             for queue, _ in main.parts:
                 self._suspects.setdefault(queue.partition, None)
             self._schedule_flush()
         slow_s = _SILENT_SLOW_S if self.connection.is_silent else SLOW_S
-        for call in [each for each in self.calls if now - each.started_s >= slow_s]:
+        for call in [
+            each for each in self.calls if now - each.started_s >= self.stretched_s(slow_s, each)
+        ]:
             if call.response is not None and call.is_abandoned():
                 call.is_dropped = True
                 call.response.cancel()

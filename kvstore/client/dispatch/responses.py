@@ -96,7 +96,6 @@ class Responses(ResponseHandler):
         self._loop = dispatcher.loop
         self._kind = lane.kind
         self._node = lane.node
-        self._name = lane.name
 
     def _request_map_refresh(self) -> None:
         self._dispatcher.refresher.request(self._lane.connection.address)
@@ -105,7 +104,7 @@ class Responses(ResponseHandler):
 
     def on_unreachable(self, queues: list[Queue]) -> None:
         """Makes `queues` back off after a failed connection, and then try other nodes."""
-        detail = f"no connection to {self._name}{self._lane.connection.advice}"
+        detail = f"no connection to {self._lane.name}{self._lane.connection.advice}"
         for queue in queues:
             self._avoid_node(queue)
             # Keep what a reachable replica has said about the others.
@@ -120,7 +119,7 @@ class Responses(ResponseHandler):
         if not isinstance(error, CallFailed) and any(_encoding_error(each) for _, each in parts):
             self._on_encoding_error(parts)
             return
-        failure = classify_error(error, self._name)
+        failure = classify_error(error, self._lane.name)
         operations = sum([len(section) for _, section in parts])
         can_split = operations > 1 and (len(parts) > 1 or parts[0][1].doubt_reason is None)
         if failure.request_too_large and can_split:
@@ -178,7 +177,7 @@ class Responses(ResponseHandler):
             try:
                 rest = section.complete(results[number])
             except CodecError as error:
-                self._on_section_failed(queue, section, classify_error(error, self._name))
+                self._on_section_failed(queue, section, classify_error(error, self._lane.name))
                 continue
             if isinstance(rest, Refusal):
                 self._on_command_refused(queue, section, rest)
@@ -199,6 +198,8 @@ class Responses(ResponseHandler):
             now_s = self._loop.time()
             self._lane.size.record_call(size, now_s - call.started_s, now_s)
             self._hedging.record_progress(call)
+        elif self._kind.allows_any_replica:
+            self._routing.record_read(call.replica, self._loop.time() - call.started_s)
         if (
             call.first is not None
             and self._loop.time() - call.started_s < self._hedging.hedge_after_s() / 2
@@ -220,7 +221,7 @@ class Responses(ResponseHandler):
             and section.cost_bytes() > SMALL_BYTES
         ):
             details = response.details[number : number + 1]
-            section.fail(partial(OutcomeUnknown, ": ".join([self._name, *details])))
+            section.fail(partial(OutcomeUnknown, ": ".join([self._lane.name, *details])))
 
     def _record_index(self, partition: PartitionId, index: int) -> None:
         """Records the log index of a response, so that later session reads see nothing older."""
@@ -263,7 +264,7 @@ class Responses(ResponseHandler):
             self._on_not_leader(queue, section, ReplicaId(leader))
             return
         detail = response.details[number] if number < len(response.details) else ""
-        where = f"{self._name}, partition {queue.partition}"
+        where = f"{self._lane.name}, partition {queue.partition}"
         message = f"{where}: {detail or 'no details'}"
         if status == kv_pb2.SECTION_STATUS_DENIED and number in response.read_only_sections:
             self._on_read_only(queue, section, response.results[number], detail)
@@ -383,7 +384,7 @@ class Responses(ResponseHandler):
             self._dispatcher.learn_leaders(hint)
             return
         # Keep an earlier failure: a leader's reason tells the user more than "does not lead".
-        not_leader = AttemptFailure(f"{self._name} does not lead partition {partition}")
+        not_leader = AttemptFailure(f"{self._lane.name} does not lead partition {partition}")
         self._avoid_node(queue)
         queue.record_failure(queue.failure or not_leader)
         queue.requeue(section)
@@ -410,7 +411,7 @@ class Responses(ResponseHandler):
             self._dispatcher.indexes.record_eviction(queue.partition, 1)
         if not needs_handling:
             return
-        message = f"{self._name}, partition {queue.partition}"
+        message = f"{self._lane.name}, partition {queue.partition}"
         if refusal.outcome is CommandOutcome.FORGOTTEN:
             problem = f"{message}: this client had abandoned the write; it may have been applied"
             self._fail_section(queue, section, partial(OutcomeUnknown, problem))

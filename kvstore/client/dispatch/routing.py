@@ -20,6 +20,11 @@ SKIP_UNRESPONSIVE_S: Final = 2.0
 """How long a node that failed to serve is skipped for reads of all partitions."""
 SKIP_SLOW_S: Final = 30.0
 """How long reads prefer other replicas to one whose response has arrived slowly."""
+LATE_READ_S_MIN: Final = 0.01
+LATE_READ_FACTOR: Final = 4
+"""A read is late if it takes this many times as long as reads from the quickest other replica."""
+_AVOIDED_READS: Final = 30
+"""Reads avoid a replica for this many times as long as its late read took, up to SKIP_SLOW_S."""
 REPLACED_S: Final = 3.0
 """The cluster counts as replaced once only nodes of another cluster have responded for this long.
 
@@ -65,6 +70,9 @@ class Routing:
         self.nodes: dict[ReplicaId, NodeInfo] = {}
         self._silent_until_s: dict[ReplicaId, float] = {}
         self._slow_s: dict[ReplicaId, float] = {}
+        self._read_s: dict[ReplicaId, float] = {}
+        """For each node, a moving average of the time of its session and stale reads."""
+        self._late_until_s: dict[ReplicaId, float] = {}
         self.routes: list[PartitionRoute] = []
         """The route to each partition."""
         self.floors: list[int] = []
@@ -239,6 +247,8 @@ class Routing:
         up = [each for each in candidates if not self._is_down(each)]
         usable = [each for each in up if not self._is_skipped(route, each)]
         leader = [each for each in up if each == route.leader]
+        if self._late_until_s:
+            usable.sort(key=self._is_late)
         if self._slow_s:
             usable.sort(key=self.is_slow)
         return self.nodes[(usable or leader or up or candidates)[0]]
@@ -254,6 +264,22 @@ class Routing:
             if is_usable and (may_be_slow or not self.is_slow(each)):
                 return self.nodes[each]
         return None
+
+    def record_read(self, replica: ReplicaId, took_s: float) -> None:
+        """Records how long the node of `replica` took for a small session or stale read."""
+        usual_s = self._read_s.get(replica, took_s)
+        self._read_s[replica] = usual_s + (took_s - usual_s) / 4
+        if took_s > LATE_READ_S_MIN:
+            others_s = [self._read_s[each] for each in self._read_s if each != replica]
+            if others_s and took_s > LATE_READ_FACTOR * min(others_s):
+                avoided_s = min(_AVOIDED_READS * took_s, SKIP_SLOW_S)
+                self._late_until_s[replica] = self._now_s() + avoided_s
+
+    def _is_late(self, replica: ReplicaId) -> bool:
+        if self._late_until_s.get(replica, 0.0) > self._now_s():
+            return True
+        self._late_until_s.pop(replica, None)
+        return False
 
     def mark_slow(self, replica: ReplicaId) -> None:
         """Records that a response of the node of `replica` is arriving slowly."""

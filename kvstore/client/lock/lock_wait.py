@@ -182,6 +182,10 @@ class LockWaiter:
             self._interruption.reschedule(0)
 
     async def _wait(self) -> int:
+        dispatcher = self._client._core.dispatcher
+        if dispatcher is None or not dispatcher.is_started or dispatcher.delays.reports:
+            dispatcher, deadline_s = await self._client._core.begin(self._left_s)
+            await dispatcher.tickets.admit([dispatcher.partition_of(self._queue.key)], deadline_s)
         while True:
             try:
                 token = await self._try_acquire() or await self._wait_for_handover()

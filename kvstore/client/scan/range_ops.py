@@ -53,10 +53,13 @@ async def count_keys(
     progress: CountProgress,
     receipts: list[Receipt] | None,
     timeout_s: float | None,
+    needs_ticket: bool,
 ) -> int:
     """Returns the number of keys in `key_range`. `timeout_s` applies to each page."""
     effective_timeout_s = core.checked_timeout_s(timeout_s)
-    dispatcher, _ = await core.begin(effective_timeout_s)
+    dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(timeout_s)
+    if dispatcher.delays.reports and needs_ticket:
+        await dispatcher.tickets.admit(key_range.partitions(dispatcher.partitions), deadline_s)
     pages = LivePageSource(effective_timeout_s, ScanSection, 0, receipts)
     return await count_pages(dispatcher, key_range, pages, progress)
 
@@ -122,8 +125,9 @@ async def delete_keys(
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
     delete, deleted = encoded_delete(fence, dispatcher.routing.limits), 0
+    request = key_range, key_range.cursor()
     scan = begin_scan(
-        core, b"", only_key, (key_range, key_range.cursor()), timeout_s=effective_timeout_s
+        core, b"", only_key, request, timeout_s=effective_timeout_s, needs_ticket=True
     )
     async with aclosing(scan) as keys:
         while page := await next_entries(keys, DELETED_KEYS_MAX):

@@ -38,6 +38,7 @@ from kvstore.client.scan.scan_part import (
     send_view_action,
 )
 from kvstore.client.values import value_of
+from kvstore.client.waits import WaitEnded, Waits
 from kvstore.codec.record import HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.scan import Page, Scan, ViewAction
 from kvstore.codec.tokens import Cursor, encode_cursor
@@ -57,6 +58,7 @@ KEEP_ALIVE_AFTER_S: Final = 5.0
 """A snapshot that was idle this long gets a keep-alive. A partition may have no keys in a long
 stretch of the range, and the reader may pause.
 """
+_END_WAIT_S: Final = 0.005
 PAUSE_S_MAX: Final = 600.0
 """After a pause this long, keep-alives stop and the nodes release the scan's snapshots."""
 
@@ -88,6 +90,7 @@ class ScanMerger:
         self._paused_s = 0.0
         """The time since the last entry was yielded."""
         self._keep_alive_timer: TimerHandle | None = None
+        self._waits = Waits()
 
     def cursor(self, last: bytes | None) -> str:
         """Returns the cursor that resumes after the key `last`."""
@@ -114,15 +117,13 @@ class ScanMerger:
         prefix_bytes: int,
     ) -> AsyncGenerator[T, None]:
         """Yields `convert(key, record)` in order, with the first `prefix_bytes` cut off keys."""
-        try:
-            dispatcher = await start()
-            parts = self._parts = self._start_partition_scans(dispatcher)
-        except (asyncio.CancelledError, Exception):
-            self.was_interrupted = True
-            raise
+        dispatcher = await self._begin(start)
+        if dispatcher is None:
+            return
         if self.is_consistent:
             self._keep_alive_later(dispatcher)
         limit = self._range.limit
+        parts = self._parts
         merger = RowMerger(parts, self._range.reverse)
         try:
             rows = await merger.next_rows()
@@ -142,6 +143,8 @@ class ScanMerger:
                             return
                 rows.clear()  # before further pages arrive
                 rows = await merger.next_rows()
+        except WaitEnded:
+            return
         except asyncio.CancelledError:
             self.was_interrupted = True
             self._close(dispatcher)
@@ -153,6 +156,25 @@ class ScanMerger:
             # Wait only briefly for slow nodes: they release the snapshots without us.
             if closing := self._close(dispatcher):
                 await asyncio.wait(closing, timeout=VIEW_ACTION_TIMEOUT_S)
+
+    async def _begin(self, start: Callable[[], Awaitable[Dispatcher]]) -> Dispatcher | None:
+        """Connects, and requests the first pages. Returns None if the scan is closed meanwhile."""
+        try:
+            dispatcher = await self._waits.run(start)
+            self._parts = self._start_partition_scans(dispatcher)
+        except WaitEnded:
+            return None
+        except (asyncio.CancelledError, Exception):
+            self.was_interrupted = True
+            raise
+        return dispatcher
+
+    async def end_wait(self) -> None:
+        """Makes `entries` return, if another task is waiting there for a connection or a page."""
+        await self._waits.close()
+        for part in self._parts:
+            part.fail_page(WaitEnded())
+        await asyncio.sleep(_END_WAIT_S)
 
     def take_merged(self, count: int, convert: Convert[T], prefix_bytes: int) -> list[T]:
         """Returns up to `count` of the entries that `entries` would yield next, without waiting.
@@ -319,7 +341,12 @@ class AsyncScan(Generic[T]):
         return _refuse_to_continue() if self._merge.was_interrupted else self._entries.__anext__()
 
     async def aclose(self) -> None:
-        """Ends the scan and releases its resources. Calling it again is harmless."""
+        """Ends the scan and releases its resources. Calling it again is harmless.
+
+        The loop of another task that is waiting for the next entry ends too.
+        """
+        while self._entries.ag_running:  # type: ignore[attr-defined]
+            await self._merge.end_wait()
         await self._entries.aclose()
 
     @property
@@ -377,8 +404,9 @@ def begin_scan(
     consistency: Level = Consistency.LINEARIZABLE,
     receipts: list[Receipt] | None = None,
     timeout_s: float | None = None,
+    needs_ticket: bool = False,
 ) -> AsyncScan[T]:
-    """Implements `AsyncClient.scan`."""
+    """Implements `AsyncClient.scan`. With `needs_ticket`, an overload holds the scan back."""
     key_range, since = request
     has_view = checked_flag("consistent", consistent) or since.view != 0
     kind, bound = scan_section_for(consistency, consistent=has_view)
@@ -387,7 +415,12 @@ def begin_scan(
     )
 
     async def start() -> Dispatcher:
-        return (await core.begin(pages.timeout_s))[0]
+        dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(pages.timeout_s)
+        if dispatcher.delays.reports and needs_ticket and not core.has_idle_timeout:
+            partitions = key_range.partitions(dispatcher.partitions)
+            is_free = kind.allows_any_replica
+            await dispatcher.tickets.admit(partitions, deadline_s, allows_any_replica=is_free)
+        return dispatcher
 
     view_random = core.random if consistent else None
     return AsyncScan(start, key_range, since, pages, convert, views=view_random, prefix=prefix)

@@ -207,6 +207,11 @@ class PartitionScan:
             self._requested_s = now_s
             send_view_action(self._dispatcher, self._partition, self._query.view, ViewAction.KEEP)
 
+    def fail_page(self, error: Exception) -> None:
+        """Raises `error` in a reader that is waiting for the next page."""
+        if self._next is not None and not self._next.done():
+            self._next.set_exception(error)
+
     def close(self) -> None:
         """Discards the prefetched page."""
         if self._next is not None:

@@ -141,7 +141,8 @@ class DirectSockets:
         Raises NotExecuted if the batch was not executed, and InDoubt if it may have been.
         """
         node = _leader_of(dispatcher.routing, partition)
-        if node is None:
+        # A call that outlasts TIMEOUT_S would be sent twice, which a busy node needs least.
+        if node is None or (dispatcher.delays.reports and _is_busy(dispatcher, node)):
             raise NotExecuted
         batch = batch_request(dispatcher.routing, section.wire_kind, [partition], [section.body()])
         request = batch.SerializeToString()
@@ -162,6 +163,9 @@ class DirectSockets:
                 raise
             self._on_failure(dispatcher, node, problem)
             raise InDoubt(f"{node.node_id} ({node.address}): {problem}") from None
+        if response.delay_ms:
+            report = node.address, response.delay_ms, response.is_overloaded
+            self._background.call_soon(partial(dispatcher.delays.record, *report))
         status = response.statuses[0]
         if status in _REFUSED:
             raise NotExecuted
@@ -266,6 +270,10 @@ class DirectSockets:
 
 async def _call(function: Callable[[], Any]) -> Any:
     return function()
+
+
+def _is_busy(dispatcher: Dispatcher, node: NodeInfo) -> bool:
+    return dispatcher.delays.timer_s(TIMEOUT_S, node.address) > TIMEOUT_S
 
 
 def _leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:

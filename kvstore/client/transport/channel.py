@@ -13,6 +13,7 @@ from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import LookupFailed, unfinished_lookup
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
+from kvstore.net.http2.keep_alive import PeerDelay
 from kvstore.net.http2.tunnel import TUNNEL
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code, NotConnected
@@ -94,6 +95,10 @@ class DirectChannel:
     def attach(self, on_silence: OnSilence, identities: Identities) -> None:
         """Sets `on_silence`, and the nodes whose last addresses may stand in for a DNS lookup."""
         self.on_silence, self._dialer.identities = on_silence, identities
+
+    def set_peer_delay(self, delay: PeerDelay) -> None:
+        """Lets the next connections report and use the node's delay."""
+        self._dialer.peer_delay = delay
 
     def _report_silence(self, connection: ClientConnection) -> None:
         before = connection.signs_of_life
@@ -231,6 +236,11 @@ class ChannelAdapter:
             self._channel.attach(on_silence, identities)
         elif hasattr(self._channel, "on_silence"):
             self._channel.on_silence = on_silence
+
+    def set_peer_delay(self, delay: PeerDelay) -> None:
+        """Works like `DirectChannel.set_peer_delay`, if the channel can."""
+        if hasattr(self._channel, "set_peer_delay"):
+            self._channel.set_peer_delay(delay)
 
     def peer_address(self) -> None:
         """Returns None, so that no socket bypasses the channel."""

@@ -34,6 +34,7 @@ from kvstore.client.transport.channel import (
     adapted,
 )
 from kvstore.client.transport.fallback import FallbackRoute, FallbackRoutes
+from kvstore.client.transport.node_delays import NodeDelays
 from kvstore.client.transport.relays import (
     RelayedRoute,
     Relays,
@@ -95,8 +96,11 @@ class NodeConnection:
         open_channel: OpenChannel,
         fallback_routes: FallbackRoutes,
         relays: Relays,
+        delays: NodeDelays,
     ) -> None:
         self.address = address
+        self.delays = delays
+        """The delays of all nodes."""
         self.is_silent = False
         """Whether a call has waited for this node in vain, and no batch was answered since. Further
         calls then look for another node sooner. Blocking calls set this from their threads."""
@@ -213,6 +217,7 @@ class NodeConnection:
 
     def _attached(self, channel: NodeChannel) -> NodeChannel:
         channel.attach(partial(self._on_silence, channel), self._fallback_routes.identities)
+        channel.set_peer_delay(self.delays.of_peer(self.address))
         return channel
 
     @property
@@ -402,13 +407,19 @@ class ConnectionPool:
         self._open_channel = open_channel
         self._by_address: dict[str, NodeConnection] = {}
         self.fallback_routes = FallbackRoutes(open_channel)
+        self.delays = NodeDelays(asyncio.get_running_loop().time)
 
     def to(self, address: str) -> NodeConnection:
         """Returns the connection to `address`, creating it on first use."""
         connection = self._by_address.get(address)
         if connection is None:
             connection = NodeConnection(
-                address, self._suspects, self._open_channel, self.fallback_routes, self._relays
+                address,
+                self._suspects,
+                self._open_channel,
+                self.fallback_routes,
+                self._relays,
+                self.delays,
             )
             self._by_address[address] = connection
         return connection

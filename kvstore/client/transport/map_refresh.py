@@ -45,6 +45,7 @@ class MapRefresher:
         random: Random,
     ) -> None:
         self._connections = connections
+        self._delays = connections.delays
         self._addresses = addresses
         self._adopt = adopt
         self._random = random
@@ -96,10 +97,10 @@ class MapRefresher:
     def request_when_idle(self, groups: list[list[str]]) -> None:
         """Fetches the map in the background from one address in each of the first `groups`.
 
-        Uses only connections that are open.
+        Uses only connections that are open, and does nothing in an overload.
         """
         ready, chosen = self._connections.ready_addresses(), dict[str, None]()
-        if self.refusal is not None or self._is_closed:
+        if self.refusal is not None or self._is_closed or self._delays.overloaded():
             return
         for group in groups:
             usable = [address for address in group if address in ready]
@@ -145,14 +146,14 @@ class MapRefresher:
         await asyncio.sleep(max(0.0, self._not_before_s - loop.time()))
         self.refusal = None
         fetches = [partial(self._fetch_from, address) for address in self._candidates()]
-        is_adopted = await any_succeeds(fetches, STAGGER_S)
+        is_adopted = await any_succeeds(fetches, self._delays.timer_s(STAGGER_S))
         self._avoid.clear()
         self._prefer.clear()
         self._failures = 0 if is_adopted else self._failures + 1
         pause_s = self._interval_s
         if self._failures:
             pause_s = min(BACKOFF_S_MAX, pause_s + backoff_s(self._failures, self._random))
-        self._not_before_s = loop.time() + pause_s
+        self._not_before_s = loop.time() + self._delays.timer_s(pause_s)
         return is_adopted
 
     def _candidates(self) -> list[str]:
@@ -171,9 +172,8 @@ class MapRefresher:
 
     async def _fetch_from(self, address: str) -> bool:
         """Fetches the cluster map from `address`, and returns whether it was usable."""
-        connection = self._connections.to(address)
         try:
-            response = await connection.call(GET_MAP, admin_pb2.GetMapRequest(), GET_MAP_TIMEOUT_S)
+            response = await self._fetch(address)
         except CallFailed as error:
             failure = classify_error(error)
             problem: str | None = failure.detail
@@ -216,8 +216,15 @@ class MapRefresher:
         return None
 
     async def _try_fetch(self, address: str) -> admin_pb2.GetMapResponse | None:
-        connection = self._connections.to(address)
         try:
-            return await connection.call(GET_MAP, admin_pb2.GetMapRequest(), GET_MAP_TIMEOUT_S)
+            return await self._fetch(address)
         except CallFailed:
             return None
+
+    async def _fetch(self, address: str) -> admin_pb2.GetMapResponse:
+        connection, timeout_s = self._connections.to(address), GET_MAP_TIMEOUT_S
+        response = await connection.call(
+            GET_MAP, admin_pb2.GetMapRequest(), self._delays.timer_s(timeout_s, address)
+        )
+        self._delays.record(address, response.delay_ms, response.is_overloaded)
+        return response

@@ -80,6 +80,8 @@ class TxnAttempts(Generic[V]):
             self._retries.turn,
         )
         transaction = AsyncTransaction(self._client, self._fence, left_s, turn, self._deadline)
+        if self._retries.attempts:
+            transaction._state.needs_ticket = self._last.needs_ticket
         self._last = transaction._state
         self._retries.record_attempt(now_s)
         return transaction

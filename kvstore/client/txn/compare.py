@@ -60,6 +60,8 @@ async def transact_across_partitions(
     retries, run = TxnRetries(core, deadline_s - dispatcher.loop.time()), None
     keys = dict.fromkeys(transaction.keys())
     last_receipts: list[Receipt] | None = None
+    if dispatcher.delays.reports:
+        await dispatcher.tickets.admit(sorted(set(map(dispatcher.partition_of, keys))), deadline_s)
     try:
         while True:
             if retries.attempts or retries.turn.is_contended(keys):

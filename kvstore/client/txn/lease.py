@@ -19,6 +19,8 @@ from kvstore.codec.steps import LEASE_MS_MAX, encode_renew
 from kvstore.errors import KVStoreError
 
 RENEW_EVERY_S = 0.5
+RENEW_EVERY_S_MAX: Final = 1.5
+"""The interval grows to this with the nodes' delay. The first renewal still precedes an abort."""
 LEASE_S_MIN = 3.0
 """The lease on a fast link. It outlasts the election of a new leader in the primary partition."""
 _STALL_S: Final = 3.0
@@ -41,7 +43,11 @@ class TxnLease:
         self._progress_s = dispatcher.loop.time()
         self._slowest_s = 0.0
         """The longest time without progress that has ended with a response."""
-        self._timer: TimerHandle = dispatcher.loop.call_later(RENEW_EVERY_S, self._renew)
+        self._schedule_renewal()
+
+    def _schedule_renewal(self) -> None:
+        self._interval_s = min(self._dispatcher.delays.timer_s(RENEW_EVERY_S), RENEW_EVERY_S_MAX)
+        self._timer: TimerHandle = self._dispatcher.loop.call_later(self._interval_s, self._renew)
 
     def follow(self, response: Future[Any], partition: PartitionId) -> None:
         """Follows the progress of a step in `partition`, until its `response` has arrived."""
@@ -56,11 +62,12 @@ class TxnLease:
         dispatcher, now_s = self._dispatcher, self._dispatcher.loop.time()
         if dispatcher.closed:
             return
-        self._timer = dispatcher.loop.call_later(RENEW_EVERY_S, self._renew)
+        waited_s = self._interval_s
+        self._schedule_renewal()
         unanswered = [step for step in self._steps if not step[0].done()]
         moved_s = max([0.0, *[dispatcher.writes.queues[each[1]].progress_s for each in unanswered]])
         if len(unanswered) < len(self._steps):
-            self._slowest_s = max(self._slowest_s, now_s - RENEW_EVERY_S - self._progress_s)
+            self._slowest_s = max(self._slowest_s, now_s - waited_s - self._progress_s)
             self._steps, self._progress_s = unanswered, now_s
         is_moving, self._progress_s = moved_s > self._progress_s, max(moved_s, self._progress_s)
         left_s = self._progress_s + _STALL_S + 2 * self._slowest_s - now_s

@@ -119,6 +119,8 @@ class TxnState:
         """For `Dispatcher.wait_in_doubt`, on the write that decides the transaction."""
         self._two_phase: TwoPhaseCommit | None = None
         """The last two-phase commit of the transaction, if any."""
+        self.needs_ticket = client._needs_tickets
+        """False once this attempt or an earlier one has a ticket (dispatch/tickets.py)."""
         self.thread = NO_THREAD
         """The thread in which `read_one` and the commit may start."""
 
@@ -299,11 +301,22 @@ class TxnState:
         self._deadline.allow_for(keys + more_keys, self._read_bytes + ranges.size + more_bytes)
 
     async def _queue_for(self, keys: list[bytes]) -> None:
-        """Before the first read, waits for this client's other transactions on `keys`."""
+        """Before a read of `keys`, waits for a ticket if their nodes are overloaded. Before the
+        first read, also waits for this client's other transactions on these keys."""
+        if self._dispatcher is not None and self._dispatcher.delays.reports:
+            await self._take_ticket(map(self._dispatcher.partition_of, keys))
         is_first = not self._read_set and not self._ranges
         if self._turn is not None and is_first and self._turn.is_contended(keys):
             await self.thread.leave()
             await self._turn.wait_for_turn(keys, self._context[1])
+
+    async def _take_ticket(self, partitions: Iterable[int]) -> None:
+        """Waits for a ticket if the transaction has none, and `partitions` are overloaded."""
+        dispatcher, deadline_s = self._context
+        if self.needs_ticket and dispatcher.delays.overloaded():
+            await self.thread.leave()
+            if await dispatcher.tickets.admit(sorted(set(partitions)), deadline_s):
+                self.needs_ticket = False
 
     def _strip_prefix(self, key: bytes) -> bytes:
         """Returns `key` without the client's prefix."""
@@ -393,6 +406,8 @@ class TxnState:
             await self.confirm_reads(in_order=in_order)
             return
         parts = await self._parts(dispatcher, self._writes.operations)
+        if dispatcher.delays.reports and len(parts) > 1:
+            await self._take_ticket(parts)
         large_size = await self._size_if_large(parts)
         if large_size is None and in_order:
             size = size_of(parts.values())

@@ -25,6 +25,7 @@ from kvstore.client.txn.lease import TxnLease, ignore_result
 from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
 from kvstore.client.txn.piggyback import PiggybackedResolves
 from kvstore.cluster import levels
+from kvstore.cluster.errors import OVERLOADED
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.byteslist import CodecError
@@ -238,6 +239,8 @@ class TwoPhaseCommit:
             [self._parts[partition].key for partition in self._others],
             self._parts[self._primary].transaction,
         )
+        if self._dispatcher.delays.reports and self._dispatcher.delays.overloaded():
+            self._stop_renewing()  # a renewal would only queue up behind the commit
         try:
             try:
                 response = await self._send(
@@ -361,6 +364,8 @@ def require_two_phase_commit(dispatcher: Dispatcher) -> None:
 
 def not_applied_error(dispatcher: Dispatcher, problem: str) -> KVStoreError:
     """Returns the error for an unanswered commit step that cannot have written anything."""
+    if dispatcher.delays.overloaded():
+        problem += f", because {OVERLOADED}"
     return closed_error() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
 
 

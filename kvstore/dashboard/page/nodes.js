@@ -11,6 +11,7 @@ const STATES = {
   full: "! full",
   late: "? late",
   degraded: "! degraded",
+  overloaded: "! overloaded",
   draining: "→ emptying",
   up: "✓ up",
 };

@@ -19,6 +19,7 @@ from kvstore.net.http2.error_statuses import (
 )
 from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.http2.headers import Headers, HeadersTooLarge, decode, details_of, request_block
+from kvstore.net.http2.keep_alive import PeerDelay
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import NO_TRAILERS, CallFailed, Code
 
@@ -310,6 +311,8 @@ class ClientConnection(Connection):
         self.is_retired = False
         """Whether another connection has replaced this one. A retired connection closes after its
         last call."""
+        self.peer_delay = PeerDelay()
+        self._on_frame[frames.FrameType.OVERLOAD] = self._on_overload
         self._is_paused = False
         self._pings = self._pinged_at_bytes = 0
         self._last_ping_s = 0.0
@@ -481,6 +484,10 @@ class ClientConnection(Connection):
         arrived."""
         if not self.opened.done():
             self.opened.set_result(None)
+
+    def _on_overload(self, _flags: int, _number: int, payload: bytes) -> None:
+        if self.is_peer_direct:  # another server may use this type of frame for something else
+            self.peer_delay.on_overload(frames.read_uint32(payload))
 
     def on_goaway(self, last: int, reason: str) -> None:
         """Stops new calls after a GOAWAY, and fails the calls with stream ids above `last`, which

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
-from kvstore.net.http2.keep_alive import ClientKeepAlive
+from kvstore.net.http2.keep_alive import ClientKeepAlive, PeerDelay
 from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import TlsCredentials
 
@@ -48,12 +48,12 @@ class Dialer:
         tunnel. `on_silence` is called when a ping has not been answered in the usual time.
         """
         self._address = address
-        self._connect = partial(
-            connect, address, connect_timeout_s, tls=tls, is_peer=is_peer, login=login
-        )
+        self._connect_timeout_s = connect_timeout_s
+        self._open = partial(connect, address, tls=tls, is_peer=is_peer, login=login)
         self._on_silence = on_silence
         self.identities: Callable[[], Collection[int] | None] = lambda: None
         """Returns the argument of `connect` with that name."""
+        self.peer_delay = PeerDelay()
         self._backoff_s_min = backoff_s_min
         self._backoff_s_max = backoff_s_max
         self._idle_s = idle_s
@@ -138,18 +138,19 @@ class Dialer:
         self._connection = None
         self._retiring.clear()
 
+    async def _connect(self, on_accepted: Callable[[], None] = lambda: None) -> ClientConnection:
+        timeout_s = self.peer_delay.stretch(self._connect_timeout_s)
+        return await self._open(timeout_s, identities=self.identities(), on_accepted=on_accepted)
+
     async def _dial(self) -> None:
         try:
-            connection = await self._connect(
-                identities=self.identities(),
-                on_accepted=partial(setattr, self, "is_handshaking", True),
-            )
+            connection = await self._connect(partial(setattr, self, "is_handshaking", True))
         except CONNECT_ERRORS as problem:
             self._record_failure(str(problem))
             self.cause = type(problem)
         else:
             self._retire()
-            self._connection = connection
+            self._connection, connection.peer_delay = connection, self.peer_delay
             self.problem, self.cause = "", None
             self._failures = 0
             self._retry_s = 0.0
@@ -159,6 +160,7 @@ class Dialer:
                 self._ping_timeout_s,
                 partial(self._start_probe, connection),
                 connection.may_ping,
+                self.peer_delay.stretch,
             )
         finally:
             self._connecting = None
@@ -180,9 +182,10 @@ class Dialer:
         """
         began_s, signs_of_life = connection.loop.time(), connection.signs_of_life
         try:
-            other = await self._connect(identities=self.identities())
+            other = await self._connect()
             other.disconnect("it was only to see whether the peer answers")
-            await asyncio.sleep(GRACE_S + _GRACE_CONNECTS * (connection.loop.time() - began_s))
+            grace_s = GRACE_S + _GRACE_CONNECTS * (connection.loop.time() - began_s)
+            await asyncio.sleep(self.peer_delay.stretch(grace_s))
         except CONNECT_ERRORS:
             return
         finally:

@@ -47,6 +47,8 @@ class FrameType(IntEnum):
     GOAWAY = 7
     WINDOW_UPDATE = 8
     CONTINUATION = 9
+    OVERLOAD = 0xF4
+    """A private frame, with which an overloaded node tells kvstore's clients its delay in ms."""
 
 
 @unique
@@ -92,6 +94,11 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     """Encodes a frame."""
     length = len(payload)
     return HEADER.pack(length >> 16, length & 0xFFFF, kind, flags, stream) + payload
+
+
+def overload(delay_ms: int) -> bytes:
+    """Encodes an OVERLOAD frame."""
+    return frame(FrameType.OVERLOAD, 0, 0, _UINT32.pack(delay_ms))
 
 
 def headers(stream: int, block: bytes, *, is_last: bool = False) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sized
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 CHECK_INTERVAL_S: Final = 0.25
 """The interval between checks of a connection in use. It doubles after a ping was answered."""
@@ -13,6 +13,15 @@ PONG_WAIT_S: Final = 0.25
 lossy link, the wait is twice the time of the slowest recent ping."""
 CHECKS_PER_SLOW_CALL: Final = 4
 """A connection with only slow calls is checked this often per timeout of such a call."""
+
+
+class PeerDelay(NamedTuple):
+    """How a client's connection learns and uses the delay of a busy server."""
+
+    stretch: Callable[[float], float] = float
+    """Lengthens a wait in seconds, if the server has a delay."""
+    on_overload: Callable[[int], object] = int
+    """Receives the delay in ms, when the server announces that it is overloaded."""
 
 
 class Pingable(Protocol):
@@ -129,6 +138,7 @@ class ClientKeepAlive(KeepAlive):
         "_on_silence",
         "_slow_calls",
         "_slow_interval_s",
+        "_stretch",
         "is_idle",
     )
 
@@ -139,6 +149,7 @@ class ClientKeepAlive(KeepAlive):
         ping_timeout_s: float,
         on_silence: Callable[[], None],
         may_ping: Callable[[], bool] = lambda: True,
+        stretch: Callable[[float], float] = float,
     ) -> None:
         super().__init__(
             connection, min(idle_s, CHECK_INTERVAL_S), ping_timeout_s, without_calls=False
@@ -146,6 +157,7 @@ class ClientKeepAlive(KeepAlive):
         self._idle_interval_s = idle_s
         self._on_silence = on_silence
         self._may_ping = may_ping
+        self._stretch = stretch
         self._is_silent = False
         self.is_idle = False
         """Whether the connection is idle, so that the next call must invoke `wake`."""
@@ -166,9 +178,14 @@ class ClientKeepAlive(KeepAlive):
         self._slow_calls -= 1
 
     def wake(self) -> None:
-        """Pings the peer, because a call was sent after an idle period."""
+        """Pings the peer, because a call was sent after an idle period. A peer with a delay gets
+        the ping only if the call is late."""
         self._timer.cancel()
-        self._send_ping()
+        if self._stretch(0.0):
+            self.is_idle = self._pinged = False
+            self._schedule_check(0.0)
+        else:
+            self._send_ping()
 
     def _check(self) -> None:
         """Runs one periodic check: pings a silent peer if calls are waiting, calls `on_silence` if
@@ -195,6 +212,9 @@ class ClientKeepAlive(KeepAlive):
             # Skip `on_keep_alive_check`: the interval continues, and a late reply still counts.
             self._timer = connection.loop.call_later(self._ping_timeout_s, self._check)
             self._on_silence()
+        elif is_slow and self._stretch(0.0):  # a busy peer has better things to do
+            self.is_idle = True
+            self._schedule_check(self._slow_interval_s)
         elif is_slow:
             self._send_ping(self._slow_interval_s / CHECKS_PER_SLOW_CALL)
             self.is_idle = True
@@ -215,4 +235,4 @@ class ClientKeepAlive(KeepAlive):
 
     def _schedule_check(self, wait_s: float) -> None:
         self._connection.on_keep_alive_check()
-        self._timer = self._connection.loop.call_later(wait_s, self._check)
+        self._timer = self._connection.loop.call_later(self._stretch(wait_s), self._check)

@@ -189,6 +189,11 @@ class ServerConnection(ServerConnectionBase):
             self._drained.set_result(None)
         return stream
 
+    def announce_overload(self, delay_ms: int) -> None:
+        """Tells the client, if it is kvstore's own, that this node is overloaded."""
+        if self.is_peer_direct and not self.is_closed and not self.outflow.is_transport_full:
+            self.outflow.write(frames.overload(delay_ms))
+
     # --- closing
 
     def go_away(self, reason: str = _STOPPING) -> None:

@@ -212,6 +212,7 @@ def _encode_probe(add: _Add, probe: LinkProbe) -> None:
         has_backlog=probe.has_backlog,
         paused_group_ids=probe.paused_groups,
         unfit_reason=probe.unfit_reason,
+        overload_ms=probe.overload_ms,
     )
 
 
@@ -241,6 +242,7 @@ def _decode_probe(sending: ReplicaId, receiving: ReplicaId, probe: pb.LinkProbe)
         probe.has_backlog,
         tuple([GroupId(group) for group in probe.paused_group_ids]),
         probe.unfit_reason,
+        probe.overload_ms,
     )
 
 

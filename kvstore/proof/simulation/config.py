@@ -26,6 +26,7 @@ _BUSY_FAULT_PHASE_S: Final = (6.0, 10.0)
 _BUSY_OPERATIONS_PER_S: Final = (60.0, 250.0)
 _ELASTIC_FAULT_PHASE_S: Final = (30.0, 60.0)
 _SHARED_FAULT_PHASE_S: Final = (5.0, 6.0)
+_OVERLOAD_TIMEOUT_S: Final = 4.0
 _CONTENTION_DEFAULTS: Final = ("pending_requests_max", "inflight_messages_max")
 """The settings that keep their default values in the contention workload."""
 _THIN_LINKS_DEFAULTS: Final = (
@@ -98,6 +99,8 @@ class FaultProfile:
     """The numbers of initial nodes to draw from. Most profiles with shared keys have their own."""
     has_thin_links: bool = False
     """Whether all links are thin, and each seed begins with a lasting fault (lasting.py)."""
+    is_overloaded: bool = False
+    """Whether the nodes get more calls than they can serve, beside the faults (overload.py)."""
     is_disaster: bool = False
     """Whether each seed loses a majority and is recovered (recovery/run.py)."""
 
@@ -203,8 +206,10 @@ def draw_config(random: Random, busy_random: Random, profile: FaultProfile) -> R
         config = _for_shared_keys(random, config)
         if profile.has_thin_links:
             return _for_thin_links(random, config)
-        if profile.upgrade_share == 1:
+        if profile.upgrade_share == 1 or profile.is_overloaded:
             config = replace(config, fault_phase_s=2 * config.fault_phase_s)
+        if profile.is_overloaded:
+            config = replace(config, load=replace(config.load, timeout_s=_OVERLOAD_TIMEOUT_S))
         return _for_contention(config) if profile.workers is WorkerWorkloads.CONTENTION else config
     if busy_random.random() < profile.busy_share:
         return _make_busy(busy_random, config)

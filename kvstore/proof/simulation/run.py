@@ -45,6 +45,7 @@ from kvstore.proof.simulation.limits import (
     lowered_limits,
     same_build_name,
 )
+from kvstore.proof.simulation.overload import OverloadPhase
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
 from kvstore.proof.simulation.runtime.trace import RunFailure, RunTrace, SeedReport
@@ -96,6 +97,7 @@ class SimulationRun:
             if profile.has_thin_links
             else None
         )
+        self._overload = OverloadPhase(self.cluster) if profile.is_overloaded else None
         self.upgrade: Final = RollingUpgrade(self.cluster, profile)
         self.permission_tester: Final = PermissionTester(self.cluster)
         self._undecided = 0
@@ -120,9 +122,15 @@ class SimulationRun:
         if self._snapshot_faults is not None:
             self._snapshot_faults.start()
         self.upgrade.start()
+        if self._overload is not None:
+            self._overload.start()
         kernel.run_until(kernel.now_ns + int(self.config.fault_phase_s * NS_PER_S))
         if self._lasting is not None:
             self._lasting.end()
+        if self._overload is not None:
+            self._overload.end()
+            if self._overload.was_overloaded:
+                self.injector.counts["overload"] = 1
         healthy = self.injector.heal()
         self._check_liveness(healthy)
         self._check_damage_is_found(healthy)

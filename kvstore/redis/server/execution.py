@@ -63,7 +63,7 @@ async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list
         is_pipeline=True,
         is_abandoned=session.has_given_up,
     )
-    result = await session.user.scheduler.submit(work)
+    result = await session.run_job(work)
     if isinstance(result, JobReplies):
         rest = calls[len(result.replies) :]
         return result.replies + await _run_parts(session, [rest]) if rest else result.replies
@@ -157,7 +157,7 @@ async def _run_in_transaction(session: RedisSession, call: CommandCall) -> Reply
     if CommandFlag.BLOCKING in call.command.flags:
         result = await _run_blocking(session, work)
     else:
-        result = await user.scheduler.submit(work)
+        result = await session.run_job(work)
     if isinstance(result, Exception):
         return error_reply(result)
     session.database = result.database
@@ -171,7 +171,7 @@ async def _run_blocking(session: RedisSession, work: JobRequest) -> JobResult:
     began_s = clock()
     late_s = began_s + _HALF_CLOSE_S
     work = work._replace(is_abandoned=lambda: session.has_input_ended and clock() > late_s)
-    result = await scheduler.submit(work)
+    result = await session.run_job(work)
     while isinstance(result, PopInDoubt):
         result = await _wait_for_outcome(session, work, result.outcome, clock() - began_s)
     if isinstance(result, JobBlocked):

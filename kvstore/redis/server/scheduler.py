@@ -36,6 +36,7 @@ from kvstore.redis.server.attempt import Attempt, JobBatch, KeysInUse
 from kvstore.redis.server.blocking import RETRY_S, BlockedCommand, BlockedCommands
 from kvstore.redis.server.failures import is_outcome_unknown, is_temporary
 from kvstore.redis.server.job import CommandJob, JobReplies, JobRequest, JobResult, TooSlowToShare
+from kvstore.redis.server.job_window import JobWindow
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.tree.ahead import PagesAhead
 from kvstore.redis.tree.errors import BudgetExceeded, StalePage
@@ -64,6 +65,7 @@ class JobScheduler:
 
     def __init__(self, store: UserStore, timeout_s: float, statistics: GatewayStatistics) -> None:
         self.waiters = BlockedCommands(store.client, self._wake)
+        self.window = JobWindow(self.submit, timeout_s, store.client._is_overloaded)
         self._loop = asyncio.get_running_loop()
         self._store = store
         self._timeout_s = timeout_s
@@ -124,6 +126,7 @@ class JobScheduler:
 
     async def aclose(self) -> None:
         """Drops the waiting jobs, and cancels the running transactions and the watches."""
+        self.window.close()
         await self.waiters.aclose()
         self._waiting.clear()
         if self._expiry_timer is not None:

@@ -12,10 +12,12 @@ from typing import Final
 
 import structlog
 
+from kvstore import Unavailable
 from kvstore.redis.core.command import CommandCall, CommandTable
 from kvstore.redis.core.replies import PushMessage, RedisError, Reply, encode
 from kvstore.redis.scripting.script import sha1_of
 from kvstore.redis.server.blocking import BlockedCommand
+from kvstore.redis.server.job import JobRequest, JobResult
 from kvstore.redis.server.limits import HELD_SCRIPTS_MAX, SUBSCRIBER_BYTES_MAX
 from kvstore.redis.server.pops import PopTracker
 from kvstore.redis.server.silence import SilenceClock
@@ -110,8 +112,15 @@ class RedisSession:
         """The client will send nothing more. The requests that have arrived still run."""
         self.abandoned_batch_s = math.inf
         """If the client left after waiting for the running commands, when those began."""
+        self._was_served = False
         self._loop = asyncio.get_running_loop()
         self._output = bytearray()
+
+    async def run_job(self, work: JobRequest) -> JobResult:
+        """Runs the commands in `work` in a transaction, when the load allows."""
+        result = await self.user.scheduler.window.run(work, is_established=self._was_served)
+        self._was_served = self._was_served or not isinstance(result, Unavailable)
+        return result
 
     @property
     def user(self) -> GatewayUser:

@@ -229,6 +229,7 @@ class GatewayUsers:
 
     async def _new_user(self, client: AsyncClient) -> GatewayUser:
         value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
+        client._needs_tickets = False  # see job_window.py
         store = UserStore(
             client, self._layout, value_bytes_max, self.count_subscribers, self._sweep_plans
         )

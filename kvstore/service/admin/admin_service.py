@@ -150,6 +150,7 @@ class AdminService:
                 if probe.unfit_reason
             },
             disk_wait_share=host.disk_waits.share,
+            overload_ms=host.links.overload_ms,
             scrubs=scrubber.finished,
             scrub_mismatches=scrubber.mismatches,
             scrub_age_s=self._ticks_to_s(scrubber.ticks_since_last or 0),
@@ -190,6 +191,8 @@ class AdminService:
             is_unused=is_unused(self._this_node.host),
             applied_indexes=applied,
             forgotten_through=forgotten,
+            delay_ms=self._this_node.overload.delay_ms,
+            is_overloaded=self._this_node.overload.is_overloaded,
         )
 
     async def scrub(self, request: pb.ScrubRequest, _context: Context) -> pb.ScrubResponse:

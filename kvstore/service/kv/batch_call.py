@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Final
 
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.handler import PendingResponse
@@ -11,6 +12,10 @@ from kvstore.replica.requests import Request
 from kvstore.replica.traces import TracedRequest
 from kvstore.service.kv.batch import BatchReply, response_of, start_traces
 from kvstore.service.node_context import NodeContext
+
+_TICKET_WAIT_S_MAX: Final = 10.0
+_TIMED_BYTES_MAX: Final = 64 << 10
+"""A larger call is slow because of its size, so its time says nothing about the node's delay."""
 
 
 class BatchCall(PendingResponse):
@@ -50,6 +55,7 @@ class BatchCall(PendingResponse):
         self._requests: list[Request] = []
         self._traced: list[TracedRequest] = []
         self.began_s = this_node.host.monotonic_s()
+        this_node.overload.begun_calls += size <= _TIMED_BYTES_MAX
         self.reply = BatchReply(self.future, self._count, reserve)
 
     def on_submitted(self, requests: list[Request]) -> None:
@@ -66,7 +72,7 @@ class BatchCall(PendingResponse):
         this_node.load.record_batch(
             request, self.reply.results, self.began_s, this_node.host.monotonic_s()
         )
-        return with_newer_map(this_node, request, response_of(self.reply))
+        return with_news(this_node, request, response_of(self.reply))
 
     def abandon(self) -> None:
         """Ends the call without a response, and withdraws the requests that still wait."""
@@ -81,13 +87,48 @@ class BatchCall(PendingResponse):
             for each in self._traced:
                 host.traces.end(each, self.reply.results[each.request.slot])
         host.admission.release(self._peer, self._count, self._size)
+        self._this_node.overload.ended_calls += self._size <= _TIMED_BYTES_MAX
 
 
-def with_newer_map(
+class TicketCall(PendingResponse):
+    """A `Batch` call without sections, which waits for tickets (service/overload.py).
+
+    It counts as one request against the node's admission limits until `response` or `abandon`.
+    """
+
+    __slots__ = ("_peer", "_request", "_this_node")
+
+    def __init__(
+        self, this_node: NodeContext, request: pb.BatchRequest, peer: str, timeout_s: float
+    ) -> None:
+        wait_s = min(request.ticket_wait_ms / 1000, timeout_s, _TICKET_WAIT_S_MAX)
+        super().__init__(
+            this_node.overload.ask(request.tickets_wanted, request.work_ms / 1000, wait_s)
+        )
+        self._this_node = this_node
+        self._request = request
+        self._peer = peer
+
+    def response(self) -> pb.BatchResponse:
+        """Ends the call, and returns the tickets that it has got."""
+        self.abandon()
+        response = pb.BatchResponse(tickets=self.future.result())
+        return with_news(self._this_node, self._request, response)
+
+    def abandon(self) -> None:
+        """Ends the call without a response."""
+        self._this_node.host.admission.release(self._peer, 1, 0)
+
+
+def with_news(
     this_node: NodeContext, request: pb.BatchRequest, response: pb.BatchResponse
 ) -> pb.BatchResponse:
-    """Returns `response`, with the cluster map if the client's map is older."""
+    """Returns `response`, with the node's delay, and with the cluster map if the client's map is
+    older."""
     newer = this_node.newer_map(request.map_epoch)
     if newer is not None:
         response.map.CopyFrom(newer)
+    if this_node.overload.delay_ms:
+        response.delay_ms = this_node.overload.delay_ms
+        response.is_overloaded = this_node.overload.is_overloaded
     return response

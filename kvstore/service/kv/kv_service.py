@@ -10,10 +10,11 @@ from kvstore.client import AsyncClient
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.http2.handler import PendingResponse
 from kvstore.net.status import PUSHBACK_KEY, Code
 from kvstore.service.auth.caller_context import current_restricted_rights
 from kvstore.service.kv.batch import SECTIONS_MAX, submit_sections
-from kvstore.service.kv.batch_call import BatchCall, with_newer_map
+from kvstore.service.kv.batch_call import BatchCall, TicketCall
 from kvstore.service.kv.batch_waves import WaveSubmitter, is_small
 from kvstore.service.kv.events import EventCalls
 from kvstore.service.kv.plain_calls import PlainCalls
@@ -90,14 +91,16 @@ class KVService:
         self._this_node.host.feeds.close()
         await self._watches.stop()
 
-    def begin_batch(self, request: pb.BatchRequest, context: Context) -> BatchCall | None:
+    def begin_batch(self, request: pb.BatchRequest, context: Context) -> PendingResponse | None:
         """Submits a small `Batch` without creating a task (`Handler.begin`), and returns its
-        pending response. Returns None for an empty or large call, which `batch` then serves."""
+        pending response. Returns None for a large call, which `batch` then serves."""
         size = request.ByteSize()
-        if not request.bodies or not is_small(request, size):
+        if request.bodies and not is_small(request, size):
             return None
         try:
             self._check(request)
+            if not request.bodies:
+                return self._ask_for_tickets(request, context)
             call = self._admit(request, size, context)
         except KVStoreError as problem:
             raise as_status(problem) from None
@@ -116,7 +119,13 @@ class KVService:
         """
         self._check(request)
         if not request.bodies:
-            return with_newer_map(self._this_node, request, pb.BatchResponse())
+            tickets = self._ask_for_tickets(request, context)
+            try:
+                await tickets.future
+            except BaseException:
+                tickets.abandon()
+                raise
+            return tickets.response()
         size = request.ByteSize()
         call = self._admit(request, size, context)
         try:
@@ -138,6 +147,10 @@ class KVService:
             raise
         return call.response()
 
+    def _ask_for_tickets(self, request: pb.BatchRequest, context: Context) -> TicketCall:
+        self._reserve(context.peer(), 1, 0)
+        return TicketCall(self._this_node, request, context.peer(), time_left_s(context))
+
     def _check(self, request: pb.BatchRequest) -> None:
         this_node = self._this_node
         if not this_node.partitions:
@@ -152,15 +165,20 @@ class KVService:
 
     def _admit(self, request: pb.BatchRequest, size: int, context: Context) -> BatchCall:
         """Counts a request of `size` bytes against the node's admission limits, and returns the
-        admitted call. Raises Refusal, with a retry delay, if a limit is reached."""
-        admission, peer = self._this_node.host.admission, context.peer()
-        rejection = admission.admit(peer, len(request.bodies), size)
+        admitted call. Raises CallRefused."""
+        peer = context.peer()
+        self._reserve(peer, len(request.bodies), size)
+        return BatchCall(self._this_node, request, peer, size, self._quota.reserver_for(context))
+
+    def _reserve(self, peer: str, requests: int, size: int) -> None:
+        """Reserves capacity. Raises CallRefused, with a retry delay, if a limit is reached."""
+        admission = self._this_node.host.admission
+        rejection = admission.admit(peer, requests, size)
         if rejection is not None:
             self._this_node.load.rejected_calls += 1
             retry_after_ms = round(admission.drains_in_ticks() * self._tick_s * 1000)
             hint = ((PUSHBACK_KEY, str(retry_after_ms)),)
             raise CallRefused(Code.RESOURCE_EXHAUSTED, rejection, hint)
-        return BatchCall(self._this_node, request, peer, size, self._quota.reserver_for(context))
 
     def _submit(self, call: BatchCall, request: pb.BatchRequest, context: Context) -> None:
         ticks = int(time_left_s(context) / self._tick_s)

@@ -31,7 +31,9 @@ from kvstore.service.admin.backup_service import (
     BackupService,
 )
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
+from kvstore.service.load import LoadTracker
 from kvstore.service.node_context import NodeContext
+from kvstore.service.overload import OverloadControl
 from kvstore.service.rpc.handlers import with_error_status
 from tests.replica.world import World
 
@@ -107,6 +109,7 @@ class BackupCluster:
             slowest_log_write_s=lambda: 0.0,
             unfit_reason=lambda: "",
             rebuilds=lambda: 0,
+            overload=OverloadControl(host, LoadTracker(), lambda _delay_ms: None),
         )
         return BackupService(this_node, **more)
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.replica.log.times import TickTimes
+from kvstore.service.load import LoadTracker
 from kvstore.service.node_context import NodeContext
+from kvstore.service.overload import OverloadControl
 from tests.replica.world import World
 
 ME = ReplicaId(1)
@@ -40,4 +42,5 @@ def context_of(world: World) -> NodeContext:
         slowest_log_write_s=lambda: 0.0,
         unfit_reason=lambda: "",
         rebuilds=lambda: 0,
+        overload=OverloadControl(world.members[ME].host, LoadTracker(), lambda _delay_ms: None),
     )

@@ -1,6 +1,6 @@
 """A simulated cluster whose work takes virtual time, and calls that arrive at a given rate.
 
-    python -m tests.simulation.overload.load transfer 300    # prints a burst, second by second
+python -m tests.simulation.overload.load transfer 300    # prints a burst, second by second
 """
 
 import asyncio
@@ -9,10 +9,12 @@ from collections import Counter
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from unittest.mock import patch
 
 from structlog.testing import capture_logs
 
 from kvstore import AsyncClient, KVStoreError
+from kvstore.proof.simulation import cluster
 from kvstore.proof.simulation.runtime.cpu import ALL_WORK
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
@@ -164,7 +166,8 @@ class Load:
 @contextmanager
 def a_load(clients, timeout_s=TIMEOUT_S, **settings):
     settings = {"partitions": 16, "commit_log_segment_bytes": 4 << 20, **settings}
-    with capture_logs(), a_stage(**settings) as stage:
+    usual_sessions = patch.object(cluster, "_SESSIONS_MAX", (cluster.SESSIONS_MAX,))
+    with capture_logs(), usual_sessions, a_stage(**settings) as stage:
         yield Load(stage, clients, timeout_s)
 
 

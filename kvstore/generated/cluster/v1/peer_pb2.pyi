@@ -69,7 +69,7 @@ class Round(_message.Message):
     def __init__(self, sender_replica_id: _Optional[int] = ..., receiver_replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., introduction: _Optional[_Union[Introduction, _Mapping]] = ..., common: _Optional[_Union[CommonMessages, _Mapping]] = ..., traced: _Optional[_Iterable[_Union[TracedEntry, _Mapping]]] = ..., probes: _Optional[_Iterable[_Union[LinkProbe, _Mapping]]] = ...) -> None: ...
 
 class LinkProbe(_message.Message):
-    __slots__ = ("number", "sent_s", "echo_s", "sent_bytes_per_s", "received_bytes_per_s", "is_unfit", "figures", "padding", "is_retransmitting", "sync_ms", "lag_ms", "millicores", "has_backlog", "paused_group_ids", "unfit_reason")
+    __slots__ = ("number", "sent_s", "echo_s", "sent_bytes_per_s", "received_bytes_per_s", "is_unfit", "figures", "padding", "is_retransmitting", "sync_ms", "lag_ms", "millicores", "has_backlog", "paused_group_ids", "unfit_reason", "overload_ms")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     SENT_S_FIELD_NUMBER: _ClassVar[int]
     ECHO_S_FIELD_NUMBER: _ClassVar[int]
@@ -85,6 +85,7 @@ class LinkProbe(_message.Message):
     HAS_BACKLOG_FIELD_NUMBER: _ClassVar[int]
     PAUSED_GROUP_IDS_FIELD_NUMBER: _ClassVar[int]
     UNFIT_REASON_FIELD_NUMBER: _ClassVar[int]
+    OVERLOAD_MS_FIELD_NUMBER: _ClassVar[int]
     number: int
     sent_s: float
     echo_s: float
@@ -100,7 +101,8 @@ class LinkProbe(_message.Message):
     has_backlog: bool
     paused_group_ids: _containers.RepeatedScalarFieldContainer[int]
     unfit_reason: str
-    def __init__(self, number: _Optional[int] = ..., sent_s: _Optional[float] = ..., echo_s: _Optional[float] = ..., sent_bytes_per_s: _Optional[int] = ..., received_bytes_per_s: _Optional[int] = ..., is_unfit: bool = ..., figures: _Optional[_Iterable[int]] = ..., padding: _Optional[bytes] = ..., is_retransmitting: bool = ..., sync_ms: _Optional[int] = ..., lag_ms: _Optional[int] = ..., millicores: _Optional[int] = ..., has_backlog: bool = ..., paused_group_ids: _Optional[_Iterable[int]] = ..., unfit_reason: _Optional[str] = ...) -> None: ...
+    overload_ms: int
+    def __init__(self, number: _Optional[int] = ..., sent_s: _Optional[float] = ..., echo_s: _Optional[float] = ..., sent_bytes_per_s: _Optional[int] = ..., received_bytes_per_s: _Optional[int] = ..., is_unfit: bool = ..., figures: _Optional[_Iterable[int]] = ..., padding: _Optional[bytes] = ..., is_retransmitting: bool = ..., sync_ms: _Optional[int] = ..., lag_ms: _Optional[int] = ..., millicores: _Optional[int] = ..., has_backlog: bool = ..., paused_group_ids: _Optional[_Iterable[int]] = ..., unfit_reason: _Optional[str] = ..., overload_ms: _Optional[int] = ...) -> None: ...
 
 class TracedEntry(_message.Message):
     __slots__ = ("group_id", "index", "term", "span")

@@ -433,7 +433,7 @@ class ReplicaLag(_message.Message):
     def __init__(self, replica_id: _Optional[int] = ..., entries: _Optional[int] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node_id", "replica_id", "cluster_id", "version", "map_epoch", "uptime_s", "replicas", "rounds", "log_syncs", "messages_sent", "log_bytes", "short_of_space", "free_bytes", "loop_lag_ms_p99", "loop_lag_ms_max", "round_ms_p99", "round_ms_max", "log_write_ms_max", "unfit_reason", "scrubs", "scrub_mismatches", "scrub_age_s", "scrubbed_replicas", "rebuilds", "level", "cluster_level", "data_bytes", "shape", "zone", "weight", "warnings", "access_epoch", "open_transactions", "form", "tls", "auth", "disk_wait_share", "read_only", "links", "machine", "unfit_peers")
+    __slots__ = ("node_id", "replica_id", "cluster_id", "version", "map_epoch", "uptime_s", "replicas", "rounds", "log_syncs", "messages_sent", "log_bytes", "short_of_space", "free_bytes", "loop_lag_ms_p99", "loop_lag_ms_max", "round_ms_p99", "round_ms_max", "log_write_ms_max", "unfit_reason", "scrubs", "scrub_mismatches", "scrub_age_s", "scrubbed_replicas", "rebuilds", "level", "cluster_level", "data_bytes", "shape", "zone", "weight", "warnings", "access_epoch", "open_transactions", "form", "tls", "auth", "disk_wait_share", "read_only", "links", "machine", "unfit_peers", "overload_ms")
     class UnfitPeersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -482,6 +482,7 @@ class StatusResponse(_message.Message):
     LINKS_FIELD_NUMBER: _ClassVar[int]
     MACHINE_FIELD_NUMBER: _ClassVar[int]
     UNFIT_PEERS_FIELD_NUMBER: _ClassVar[int]
+    OVERLOAD_MS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     replica_id: int
     cluster_id: str
@@ -523,7 +524,8 @@ class StatusResponse(_message.Message):
     links: _containers.RepeatedCompositeFieldContainer[LinkStatus]
     machine: str
     unfit_peers: _containers.ScalarMap[int, str]
-    def __init__(self, node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., version: _Optional[str] = ..., map_epoch: _Optional[int] = ..., uptime_s: _Optional[float] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., rounds: _Optional[int] = ..., log_syncs: _Optional[int] = ..., messages_sent: _Optional[int] = ..., log_bytes: _Optional[int] = ..., short_of_space: bool = ..., free_bytes: _Optional[int] = ..., loop_lag_ms_p99: _Optional[float] = ..., loop_lag_ms_max: _Optional[float] = ..., round_ms_p99: _Optional[float] = ..., round_ms_max: _Optional[float] = ..., log_write_ms_max: _Optional[float] = ..., unfit_reason: _Optional[str] = ..., scrubs: _Optional[int] = ..., scrub_mismatches: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrubbed_replicas: _Optional[int] = ..., rebuilds: _Optional[int] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ..., data_bytes: _Optional[int] = ..., shape: _Optional[_Union[Shape, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., access_epoch: _Optional[int] = ..., open_transactions: _Optional[int] = ..., form: _Optional[str] = ..., tls: _Optional[str] = ..., auth: _Optional[str] = ..., disk_wait_share: _Optional[float] = ..., read_only: _Optional[_Iterable[_Union[ReadOnlyPrefix, _Mapping]]] = ..., links: _Optional[_Iterable[_Union[LinkStatus, _Mapping]]] = ..., machine: _Optional[str] = ..., unfit_peers: _Optional[_Mapping[int, str]] = ...) -> None: ...
+    overload_ms: int
+    def __init__(self, node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., version: _Optional[str] = ..., map_epoch: _Optional[int] = ..., uptime_s: _Optional[float] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., rounds: _Optional[int] = ..., log_syncs: _Optional[int] = ..., messages_sent: _Optional[int] = ..., log_bytes: _Optional[int] = ..., short_of_space: bool = ..., free_bytes: _Optional[int] = ..., loop_lag_ms_p99: _Optional[float] = ..., loop_lag_ms_max: _Optional[float] = ..., round_ms_p99: _Optional[float] = ..., round_ms_max: _Optional[float] = ..., log_write_ms_max: _Optional[float] = ..., unfit_reason: _Optional[str] = ..., scrubs: _Optional[int] = ..., scrub_mismatches: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrubbed_replicas: _Optional[int] = ..., rebuilds: _Optional[int] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ..., data_bytes: _Optional[int] = ..., shape: _Optional[_Union[Shape, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., access_epoch: _Optional[int] = ..., open_transactions: _Optional[int] = ..., form: _Optional[str] = ..., tls: _Optional[str] = ..., auth: _Optional[str] = ..., disk_wait_share: _Optional[float] = ..., read_only: _Optional[_Iterable[_Union[ReadOnlyPrefix, _Mapping]]] = ..., links: _Optional[_Iterable[_Union[LinkStatus, _Mapping]]] = ..., machine: _Optional[str] = ..., unfit_peers: _Optional[_Mapping[int, str]] = ..., overload_ms: _Optional[int] = ...) -> None: ...
 
 class LinkStatus(_message.Message):
     __slots__ = ("sender", "receiver", "round_trip_ms", "stalled_share", "silent_s", "fault", "problem")
@@ -588,20 +590,24 @@ class GetMapRequest(_message.Message):
     def __init__(self, with_current_addresses: bool = ...) -> None: ...
 
 class GetMapResponse(_message.Message):
-    __slots__ = ("map", "meta_voter_ids", "is_founded_by_mistake", "is_unused", "applied_indexes", "forgotten_through")
+    __slots__ = ("map", "meta_voter_ids", "is_founded_by_mistake", "is_unused", "applied_indexes", "forgotten_through", "delay_ms", "is_overloaded")
     MAP_FIELD_NUMBER: _ClassVar[int]
     META_VOTER_IDS_FIELD_NUMBER: _ClassVar[int]
     IS_FOUNDED_BY_MISTAKE_FIELD_NUMBER: _ClassVar[int]
     IS_UNUSED_FIELD_NUMBER: _ClassVar[int]
     APPLIED_INDEXES_FIELD_NUMBER: _ClassVar[int]
     FORGOTTEN_THROUGH_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_OVERLOADED_FIELD_NUMBER: _ClassVar[int]
     map: _map_pb2.ClusterMap
     meta_voter_ids: _containers.RepeatedScalarFieldContainer[int]
     is_founded_by_mistake: bool
     is_unused: bool
     applied_indexes: _containers.RepeatedScalarFieldContainer[int]
     forgotten_through: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., meta_voter_ids: _Optional[_Iterable[int]] = ..., is_founded_by_mistake: bool = ..., is_unused: bool = ..., applied_indexes: _Optional[_Iterable[int]] = ..., forgotten_through: _Optional[_Iterable[int]] = ...) -> None: ...
+    delay_ms: int
+    is_overloaded: bool
+    def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., meta_voter_ids: _Optional[_Iterable[int]] = ..., is_founded_by_mistake: bool = ..., is_unused: bool = ..., applied_indexes: _Optional[_Iterable[int]] = ..., forgotten_through: _Optional[_Iterable[int]] = ..., delay_ms: _Optional[int] = ..., is_overloaded: bool = ...) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ("cluster_id", "partition_id", "snapshot_id")

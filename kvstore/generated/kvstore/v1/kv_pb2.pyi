@@ -93,20 +93,26 @@ SNAPSHOT_STEP_CLOSE: SnapshotStep
 SNAPSHOT_STEP_TAKE: SnapshotStep
 
 class BatchRequest(_message.Message):
-    __slots__ = ("cluster_id", "map_epoch", "partition_ids", "kinds", "bodies", "traced")
+    __slots__ = ("cluster_id", "map_epoch", "partition_ids", "kinds", "bodies", "traced", "tickets_wanted", "ticket_wait_ms", "work_ms")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MAP_EPOCH_FIELD_NUMBER: _ClassVar[int]
     PARTITION_IDS_FIELD_NUMBER: _ClassVar[int]
     KINDS_FIELD_NUMBER: _ClassVar[int]
     BODIES_FIELD_NUMBER: _ClassVar[int]
     TRACED_FIELD_NUMBER: _ClassVar[int]
+    TICKETS_WANTED_FIELD_NUMBER: _ClassVar[int]
+    TICKET_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    WORK_MS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     map_epoch: int
     partition_ids: _containers.RepeatedScalarFieldContainer[int]
     kinds: _containers.RepeatedScalarFieldContainer[SectionKind]
     bodies: _containers.RepeatedScalarFieldContainer[bytes]
     traced: _containers.RepeatedCompositeFieldContainer[Traced]
-    def __init__(self, cluster_id: _Optional[str] = ..., map_epoch: _Optional[int] = ..., partition_ids: _Optional[_Iterable[int]] = ..., kinds: _Optional[_Iterable[_Union[SectionKind, str]]] = ..., bodies: _Optional[_Iterable[bytes]] = ..., traced: _Optional[_Iterable[_Union[Traced, _Mapping]]] = ...) -> None: ...
+    tickets_wanted: int
+    ticket_wait_ms: int
+    work_ms: int
+    def __init__(self, cluster_id: _Optional[str] = ..., map_epoch: _Optional[int] = ..., partition_ids: _Optional[_Iterable[int]] = ..., kinds: _Optional[_Iterable[_Union[SectionKind, str]]] = ..., bodies: _Optional[_Iterable[bytes]] = ..., traced: _Optional[_Iterable[_Union[Traced, _Mapping]]] = ..., tickets_wanted: _Optional[int] = ..., ticket_wait_ms: _Optional[int] = ..., work_ms: _Optional[int] = ...) -> None: ...
 
 class Traced(_message.Message):
     __slots__ = ("section", "span")
@@ -117,7 +123,7 @@ class Traced(_message.Message):
     def __init__(self, section: _Optional[int] = ..., span: _Optional[bytes] = ...) -> None: ...
 
 class BatchResponse(_message.Message):
-    __slots__ = ("statuses", "results", "details", "leaders", "map", "indexes", "terms", "revisions", "read_only_sections")
+    __slots__ = ("statuses", "results", "details", "leaders", "map", "indexes", "terms", "revisions", "read_only_sections", "delay_ms", "is_overloaded", "tickets")
     STATUSES_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     DETAILS_FIELD_NUMBER: _ClassVar[int]
@@ -127,6 +133,9 @@ class BatchResponse(_message.Message):
     TERMS_FIELD_NUMBER: _ClassVar[int]
     REVISIONS_FIELD_NUMBER: _ClassVar[int]
     READ_ONLY_SECTIONS_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_OVERLOADED_FIELD_NUMBER: _ClassVar[int]
+    TICKETS_FIELD_NUMBER: _ClassVar[int]
     statuses: _containers.RepeatedScalarFieldContainer[SectionStatus]
     results: _containers.RepeatedScalarFieldContainer[bytes]
     details: _containers.RepeatedScalarFieldContainer[str]
@@ -136,7 +145,10 @@ class BatchResponse(_message.Message):
     terms: _containers.RepeatedScalarFieldContainer[int]
     revisions: _containers.RepeatedScalarFieldContainer[int]
     read_only_sections: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, statuses: _Optional[_Iterable[_Union[SectionStatus, str]]] = ..., results: _Optional[_Iterable[bytes]] = ..., details: _Optional[_Iterable[str]] = ..., leaders: _Optional[_Iterable[int]] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., terms: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ..., read_only_sections: _Optional[_Iterable[int]] = ...) -> None: ...
+    delay_ms: int
+    is_overloaded: bool
+    tickets: int
+    def __init__(self, statuses: _Optional[_Iterable[_Union[SectionStatus, str]]] = ..., results: _Optional[_Iterable[bytes]] = ..., details: _Optional[_Iterable[str]] = ..., leaders: _Optional[_Iterable[int]] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., terms: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ..., read_only_sections: _Optional[_Iterable[int]] = ..., delay_ms: _Optional[int] = ..., is_overloaded: bool = ..., tickets: _Optional[int] = ...) -> None: ...
 
 class Record(_message.Message):
     __slots__ = ("key", "value", "version", "create_revision", "mod_revision", "expiry_ms")

@@ -121,6 +121,13 @@ PROFILES: Final = {
             has_thin_links=True,
         ),
         FaultProfile(
+            "overload",
+            _kinds_of("crashes", "pauses"),
+            workers=WorkerWorkloads.MIXED,
+            upgrade_share=0.0,
+            is_overloaded=True,
+        ),
+        FaultProfile(
             "upgrade",
             _BASIC_KINDS,
             noisy_network=True,

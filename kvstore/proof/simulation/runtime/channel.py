@@ -10,6 +10,7 @@ from random import Random
 from typing import Final
 
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S, CONNECTING_S_MAX
+from kvstore.net.http2.keep_alive import PeerDelay
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.connection import SimulatedConnection
@@ -61,6 +62,7 @@ class SimulatedChannel:
         self.address: Final = address
         self.on_silence: Callable[[Callable[[], bool]], None] = lambda _is_still_silent: None
         """Called when the connection falls silent, with a test of whether it still is."""
+        self._peer_delay = PeerDelay()
         self._open_channel = open_channel
         self._loop = loop
         self._network = network
@@ -78,6 +80,10 @@ class SimulatedChannel:
         self._backoff_s = _BACKOFF_S_MIN
 
     # Channel
+
+    def set_peer_delay(self, delay: PeerDelay) -> None:
+        """Lets the next connections report and use the node's delay."""
+        self._peer_delay = delay
 
     def is_ready(self) -> bool:
         """Returns whether the channel is connected, and starts connecting if it is idle."""
@@ -131,7 +137,9 @@ class SimulatedChannel:
         self._target = self._directory.machine_at(self._address)
         self._set_state(_ChannelState.CONNECTING)
         self._dial(partial(self._establish, attempt), partial(self._on_connect_failed, attempt))
-        self._loop.call_later(self._connect_timeout_s, self._on_connect_failed, attempt)
+        self._loop.call_later(
+            self._peer_delay.stretch(self._connect_timeout_s), self._on_connect_failed, attempt
+        )
 
     def _dial(self, on_accepted: _OnAccepted, on_refused: Callback) -> None:
         """Connects to the server, through the relay if any. The callbacks run in this process."""
@@ -205,6 +213,7 @@ class SimulatedChannel:
                 credentials=self._credentials,
                 on_silence=self._probe,
                 on_closed=self._on_closed,
+                peer_delay=self._peer_delay,
             )
             self._backoff_s = _BACKOFF_S_MIN
             self._set_state(_ChannelState.READY)
@@ -224,7 +233,9 @@ class SimulatedChannel:
         def on_accepted(_server: SimulatedServer, _relay: SimulatedServer | None) -> None:
             took_s = self._loop.time() - begun_s
             if took_s < self._connect_timeout_s:
-                self._loop.call_later(_GRACE_S + _GRACE_CONNECTS * took_s, drop_if_silent)
+                self._loop.call_later(
+                    self._peer_delay.stretch(_GRACE_S + _GRACE_CONNECTS * took_s), drop_if_silent
+                )
 
         self._dial(on_accepted, lambda: None)
 

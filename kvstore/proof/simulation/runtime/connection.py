@@ -9,7 +9,7 @@ from typing import Any, Final, cast
 
 from kvstore.client.transport.channel import KEEP_ALIVE_IDLE_S, KEEP_ALIVE_TIMEOUT_S
 from kvstore.net.http2.calls import RESPONSE_SILENCE_S
-from kvstore.net.http2.keep_alive import ClientKeepAlive
+from kvstore.net.http2.keep_alive import ClientKeepAlive, PeerDelay
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Callback
 from kvstore.proof.simulation.runtime.network import STREAM_TIMEOUT_S, SimulatedNetwork
@@ -76,6 +76,7 @@ class SimulatedConnection:
         credentials: CallerCredentials,
         on_silence: Callable[[], None],
         on_closed: Callable[[], None],
+        peer_delay: PeerDelay,
     ) -> None:
         self._loop = loop
         self.loop: Final = cast("asyncio.AbstractEventLoop", loop)
@@ -101,9 +102,11 @@ class SimulatedConnection:
         self.round_trip_s = 0.0
         self.is_closed = False
         self._keep_alive = ClientKeepAlive(
-            self, KEEP_ALIVE_IDLE_S, KEEP_ALIVE_TIMEOUT_S, on_silence
+            self, KEEP_ALIVE_IDLE_S, KEEP_ALIVE_TIMEOUT_S, on_silence, stretch=peer_delay.stretch
         )
+        self._peer_delay = peer_delay
         server.attach(partial(self._reset_from_target, "reset"))
+        server.overload_listeners[self._announce_overload] = None
         if relay is not None:
             reset = partial(loop.deliver, partial(self.disconnect, "the relay has ended"))
             relay.attach(partial(network.send_on_stream, relay.machine, machine, reset))
@@ -235,6 +238,10 @@ class SimulatedConnection:
         arrive = partial(self._loop.deliver, receive)
         self._send(self._target, self._machine, arrive, self._time_out)
 
+    def _announce_overload(self, delay_ms: int) -> None:
+        arrive = partial(self._carry_to_client, partial(self._peer_delay.on_overload, delay_ms))
+        self._to_client.write(_FRAME_BYTES, arrive, overtakes=True)
+
     def _reset_from_target(self, reason: str) -> None:
         arrive = partial(self._loop.deliver, partial(self.disconnect, reason))
         self._send(self._target, self._machine, arrive)
@@ -254,6 +261,7 @@ class SimulatedConnection:
             return
         self.is_closed = True
         self._keep_alive.end()
+        del self._server.overload_listeners[self._announce_overload]
         for number, call in self.streams.items():
             self._cancel(number, call)
             call.end(CallFailed(outcome.code, outcome.details))

@@ -31,11 +31,11 @@ ONLY_ROUNDS: Final = WorkCosts(period_ns=100_000_000, round_ns=ROUND_NS)
 """A round costs far more than on real nodes, so that the few calls of a run exhaust a quota."""
 ALL_WORK: Final = WorkCosts(
     period_ns=20_000_000,
-    round_ns=300_000,
-    entry_ns=250_000,
-    call_ns=300_000,
-    section_ns=150_000,
-    ping_ns=80_000,
+    round_ns=700_000,
+    entry_ns=120_000,
+    call_ns=200_000,
+    section_ns=120_000,
+    ping_ns=60_000,
     connection_ns=600_000,
 )
 """About the costs of an interpreted node. Needless calls then slow a node down, as in reality."""

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import gc
 import sys
+from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextvars import Context
 from math import ceil
@@ -58,7 +59,7 @@ class ProcessLoop:
         self._origin_ns = kernel.now_ns
         self._start_s = start_s
         self._soon = kernel.schedule_now
-        self._held: list[_Handle] = []
+        self._held: deque[_Handle] = deque()
         self._tasks: list[asyncio.Task[Any]] = []
         self._prune_at = _TASKS_PRUNED_AT
 
@@ -78,9 +79,13 @@ class ProcessLoop:
         if self._pauses:
             return
         self.is_paused = False
-        held, self._held = self._held, []
-        for handle in held:
-            self._soon(handle)
+        if self._held:
+            self._soon(_Handle(self, self._run_held, ()))
+
+    def _run_held(self) -> None:
+        """Runs the deferred callbacks in order. After a new pause, the rest keep their places."""
+        while self._held and not self.is_paused and self.kernel.violation is None:
+            self._held.popleft().run()
 
     def kill(self) -> None:
         """Ends the process: none of its callbacks runs again."""

@@ -182,6 +182,8 @@ class SimulatedServer:
         self._streams: dict[StreamKey, PeerStreamContext | CallFailed] = {}
         """The context of each accepted stream, or the error with which it was refused."""
         self._connections: list[Callable[[], None]] = []
+        self.overload_listeners: dict[Callable[[int], None], None] = {}
+        """For each open connection, what sends an announcement to its client."""
         self.is_open = False
         self.is_serving = False
 
@@ -200,6 +202,12 @@ class SimulatedServer:
     async def set_serving(self, *, serving: bool) -> None:
         """Sets the health status."""
         self.is_serving = serving
+
+    def announce_overload(self, delay_ms: int) -> None:
+        """Tells all connected clients that the node is overloaded."""
+        for announce in list(self.overload_listeners):
+            self.cpu.charge(self.loop, self.cpu.costs.ping_ns // 2)
+            announce(delay_ms)
 
     async def stop(self, grace_s: float | None) -> None:
         """Refuses new calls, waits up to `grace_s` for running ones, and cancels the rest."""

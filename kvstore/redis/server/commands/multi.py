@@ -56,7 +56,7 @@ async def _exec(session: RedisSession, _arguments: list[bytes]) -> Reply:
         is_abandoned=session.has_given_up,
         is_multi=True,
     )
-    result = await session.user.scheduler.submit(work)
+    result = await session.run_job(work)
     if isinstance(result, WatchedKeyChanged):
         return NULL_ARRAY
     if isinstance(result, Exception):

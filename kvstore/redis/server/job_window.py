@@ -1,0 +1,138 @@
+"""Limits the jobs that run at once while the gateway or its cluster is overloaded.
+
+A job may take several kvstore transactions, and the gateway itself may be the bottleneck. So the
+gateway does not wait for the tickets of nodes. In an overload, it runs only as many jobs as it has
+finished in the last quarter of a timeout, and so each takes about that long. The others wait in
+order of arrival, and their timeouts begin when they start.
+
+A connection that has been served before waits for as long as its client stays, as it would on a
+busy Redis, because workers of job queues exit after an error. The commands of newer connections are
+refused when they have waited too long. Each connection has one job at a time, so the limit on
+connections bounds the queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from kvstore import Unavailable
+from kvstore.redis.server.job import JobRequest, JobResult
+
+JOBS_MIN: Final = 16
+"""This many jobs may always run."""
+_JOB_SHARE: Final = 0.25
+_WAIT_SHARE: Final = 0.4
+"""The shares of the timeout that a job should take, and that a new connection may wait."""
+_CHECK_S: Final = 0.05
+_CHECKS: Final = 6
+_BUSY_LAG_S: Final = 0.04
+"""The gateway is overloaded if its checks are on average this late, not counting the worst one."""
+_CALM_S: Final = 1.0
+
+Submit = Callable[[JobRequest], "asyncio.Future[JobResult]"]
+
+
+class _Waiter(NamedTuple):
+    is_abandoned: Callable[[], bool]
+    until_s: float
+
+
+class JobWindow:
+    """Starts the jobs of one user, or lets them wait."""
+
+    def __init__(
+        self, submit: Submit, timeout_s: float, is_cluster_overloaded: Callable[[], bool]
+    ) -> None:
+        self._submit = submit
+        self._timeout_s = timeout_s
+        self._is_cluster_overloaded = is_cluster_overloaded
+        self._loop = asyncio.get_running_loop()
+        self._running = 0
+        self._ends_s: deque[float] = deque()
+        """When the recent jobs have ended, while checks are running."""
+        self._waiting: dict[asyncio.Future[bool], _Waiter] = {}
+        self._lags_s: deque[float] = deque(maxlen=_CHECKS)
+        self._overloaded_until_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def run(self, work: JobRequest, *, is_established: bool) -> JobResult:
+        """Returns the result of `work`, or Unavailable if it had to wait too long to start.
+
+        `is_established` says that the connection has been served before.
+        """
+        if self._timer is None and self._running >= JOBS_MIN:
+            self._check_later()
+        if self._timer is None or not (self._waiting or self._is_full()):
+            self._running += 1
+        elif not await self._wait(work, is_established):
+            return Unavailable(
+                "the gateway or its cluster is overloaded; nothing was applied. Try again later"
+            )
+        try:
+            return await self._submit(work)
+        finally:
+            self._running -= 1
+            if self._timer is not None:
+                self._ends_s.append(self._loop.time())
+                self._start_waiters()
+
+    def close(self) -> None:
+        """Stops the checks, and refuses the jobs that wait."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._refuse(list(self._waiting))
+
+    async def _wait(self, work: JobRequest, is_established: bool) -> bool:
+        wait_s = float("inf") if is_established else _WAIT_SHARE * self._timeout_s
+        may_start: asyncio.Future[bool] = self._loop.create_future()
+        self._waiting[may_start] = _Waiter(work.is_abandoned, self._loop.time() + wait_s)
+        try:
+            return await may_start
+        except asyncio.CancelledError:
+            if not may_start.cancelled() and may_start.result():
+                self._running -= 1
+            raise
+
+    def _is_full(self) -> bool:
+        is_overloaded = self._loop.time() < self._overloaded_until_s
+        return is_overloaded and self._running >= max(JOBS_MIN, len(self._ends_s))
+
+    def _start_waiters(self) -> None:
+        while self._waiting and not self._is_full():
+            del self._waiting[may_start := next(iter(self._waiting))]
+            if not may_start.done():
+                self._running += 1
+                may_start.set_result(True)
+
+    def _refuse(self, waiters: list[asyncio.Future[bool]]) -> None:
+        for may_start in waiters:
+            del self._waiting[may_start]
+            if not may_start.done():
+                may_start.set_result(False)
+
+    def _check_later(self) -> None:
+        due_s = self._loop.time() + _CHECK_S
+        self._timer = self._loop.call_at(due_s, self._check, due_s)
+
+    def _check(self, due_s: float) -> None:
+        """Judges the load, and starts or refuses waiting jobs. Runs only while many jobs run."""
+        now_s, lags_s, ends_s = self._loop.time(), self._lags_s, self._ends_s
+        lags_s.append(now_s - due_s)
+        is_busy = sum(lags_s) - max(lags_s) > _BUSY_LAG_S * (_CHECKS - 1)
+        # While jobs wait, the window itself keeps the load down. It opens if nothing ends.
+        if is_busy or self._is_cluster_overloaded() or (self._waiting and ends_s):
+            self._overloaded_until_s = now_s + _CALM_S
+        while ends_s and ends_s[0] < now_s - _JOB_SHARE * self._timeout_s:
+            ends_s.popleft()
+        waiting = self._waiting.items()
+        self._refuse([at for at, each in waiting if each.until_s <= now_s or each.is_abandoned()])
+        self._start_waiters()
+        if self._running >= JOBS_MIN or now_s < self._overloaded_until_s:
+            self._check_later()
+        else:
+            self._timer = None
+            lags_s.clear()
+            ends_s.clear()

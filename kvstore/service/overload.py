@@ -1,0 +1,107 @@
+"""Tells clients this node's delay, and queues their requests for tickets (cluster/overload.py)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from kvstore.cluster.ids import META_GROUP
+from kvstore.cluster.overload import DelayEstimate, LoadSample, TicketRate
+from kvstore.replica.host import Host
+from kvstore.service.load import LoadTracker
+
+_DELAY_MS_MAX: Final = 5000
+ANNOUNCE_EVERY_S: Final = 10.0
+"""An overload is announced when it begins, and then at this interval."""
+
+
+class _Request(NamedTuple):
+    wanted: int
+    work_s: float
+    until_s: float
+
+
+class OverloadControl:
+    """The delay of one node, and the requests that wait for its tickets, in order of arrival."""
+
+    def __init__(self, host: Host, load: LoadTracker, announce: Callable[[int], object]) -> None:
+        """`announce` sends the delay in ms to all clients. An idle client would otherwise begin its
+        next work without a ticket, and would take the slow response for a failure."""
+        self._host = host
+        self._load = load
+        self._announce = announce
+        self._announce_from_s = 0.0
+        self._estimate = DelayEstimate()
+        self._rate = TicketRate()
+        self._waiting: dict[asyncio.Future[int], _Request] = {}
+        self.begun_calls = self.ended_calls = 0
+        """The small `Batch` calls so far."""
+        self.delay_ms = 0
+        """The delay to report: 0 for none, and never 0 while the node is overloaded."""
+        self.is_overloaded = False
+
+    def tick(self, now_s: float, lag_s: float) -> None:
+        """Judges the load at a tick that is `lag_s` late, and issues the tickets that are due."""
+        has_work = self._host.has_work
+        if self._estimate.needs_sample(lag_s, has_work) or self.delay_ms:
+            ended = self.ended_calls
+            self._estimate.record(
+                LoadSample(now_s, lag_s, has_work, self.begun_calls - ended, ended)
+            )
+            if self._estimate.delay_s or self.delay_ms:
+                self._on_delay(now_s, self._estimate.delay_s)
+
+    def _on_delay(self, now_s: float, delay_s: float) -> None:
+        host = self._host
+        # Holding work back for a node that leads nothing would only idle the others.
+        leads = any(each.is_leader for group, each in host.replicas.items() if group != META_GROUP)
+        peers_s = (
+            max([each.overload_ms for each in host.links.live_probes.values()], default=0) / 1000
+        )
+        self._rate.tick(
+            now_s,
+            delay_s if leads else 0.0,
+            peers_s,
+            self._load.operations,
+            has_waiters=leads and bool(self._waiting),
+        )
+        self.is_overloaded = self._rate.is_overloaded
+        self.delay_ms = min(max(round(1000 * delay_s), int(self.is_overloaded)), _DELAY_MS_MAX)
+        host.links.overload_ms = self.delay_ms if self.is_overloaded else 0
+        if self.is_overloaded and now_s >= self._announce_from_s:
+            self._announce_from_s = now_s + ANNOUNCE_EVERY_S
+            self._announce(self.delay_ms)
+        self._issue()
+        self._expire(now_s)
+
+    def ask(self, wanted: int, work_s: float, timeout_s: float) -> asyncio.Future[int]:
+        """Queues a request for `wanted` tickets, for work that must end within `work_s`.
+
+        The future yields their number when it is the caller's turn, or 0 after `timeout_s`.
+        Cancelling it withdraws the request.
+        """
+        loop = asyncio.get_running_loop()
+        granted: asyncio.Future[int] = loop.create_future()
+        if wanted:
+            self._waiting[granted] = _Request(wanted, work_s, loop.time() + timeout_s)
+            self._issue()
+        else:
+            granted.set_result(0)
+        return granted
+
+    def _issue(self) -> None:
+        while self._waiting:
+            granted, request = next(iter(self._waiting.items()))
+            if not granted.done():
+                if not (count := self._rate.take(request.wanted, request.work_s)):
+                    return
+                granted.set_result(count)
+            del self._waiting[granted]
+
+    def _expire(self, now_s: float) -> None:
+        for granted, request in list(self._waiting.items()):
+            if request.until_s <= now_s and not granted.done():
+                granted.set_result(0)
+            if granted.done():
+                del self._waiting[granted]

@@ -1,0 +1,77 @@
+"""In an overload, the gateway limits its jobs, and refuses only those of new connections."""
+
+import asyncio
+
+from kvstore import Unavailable
+from kvstore.redis.server.job import JobReplies, JobRequest
+from kvstore.redis.server.job_window import JOBS_MIN, JobWindow
+from tests.client.thin_world import ThinWorld
+
+TIMEOUT_S = 5.0
+JOB_S = 0.02
+WORK = JobRequest([], 0, 2)
+
+
+class Cluster:
+    """Serves one job after another."""
+
+    def __init__(self, *, is_overloaded):
+        self._turn = asyncio.Lock()
+        self.longest_s = 0.0
+        self.window = JobWindow(self._submit, TIMEOUT_S, lambda: is_overloaded)
+
+    def _submit(self, _work):
+        return asyncio.create_task(self._serve())
+
+    async def _serve(self):
+        now_s = asyncio.get_running_loop().time
+        began_s = now_s()
+        async with self._turn:
+            await asyncio.sleep(JOB_S)
+        self.longest_s = max(self.longest_s, now_s() - began_s)
+        return JobReplies([], 0)
+
+    async def flood(self, seconds):
+        """Offers five times the capacity, and returns the results."""
+        jobs = []
+        for _ in range(round(5 * seconds / JOB_S)):
+            jobs.append(asyncio.create_task(self.window.run(WORK, is_established=False)))
+            await asyncio.sleep(JOB_S / 5)
+        return await asyncio.gather(*jobs)
+
+
+def test_a_flood_is_served_at_the_capacity_and_a_worker_is_never_refused():
+    async def main():
+        cluster = Cluster(is_overloaded=True)
+        flood = asyncio.create_task(cluster.flood(10))
+        while not flood.done():
+            assert isinstance(await cluster.window.run(WORK, is_established=True), JobReplies)
+        refused = [each for each in flood.result() if isinstance(each, Unavailable)]
+        assert len(flood.result()) - len(refused) > 10 / JOB_S
+        assert "overloaded; nothing was applied" in str(refused[0])
+        assert cluster.longest_s < TIMEOUT_S / 2
+        cluster.window.close()
+
+    ThinWorld().run(main)
+
+
+def test_slow_jobs_alone_hold_nothing_back():
+    async def main():
+        cluster = Cluster(is_overloaded=False)
+        assert all(isinstance(each, JobReplies) for each in await cluster.flood(2))
+        cluster.window.close()
+
+    ThinWorld().run(main)
+
+
+def test_the_job_of_a_client_that_has_left_never_starts():
+    async def main():
+        cluster = Cluster(is_overloaded=True)
+        flood = asyncio.create_task(cluster.flood(2))
+        await asyncio.sleep(10 * JOBS_MIN * JOB_S / 5)
+        left = WORK._replace(is_abandoned=lambda: True)
+        assert isinstance(await cluster.window.run(left, is_established=True), Unavailable)
+        await flood
+        cluster.window.close()
+
+    ThinWorld().run(main)
