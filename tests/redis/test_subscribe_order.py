@@ -82,3 +82,19 @@ async def test_a_subscribe_that_hangs_holds_up_messages_only_briefly(
     monkeypatch.setattr(subscribes_in_progress, "WAIT_S_MAX", 0.05)
     await gateway.subscribe(b"SUBSCRIBE news")
     assert await gateway.writer(b"PUBLISH", b"news", b"first") == ":0"
+
+
+async def test_a_transaction_waits_for_a_subscribe_only_if_it_may_publish(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(subscribes_in_progress, "WAIT_S_MAX", 60)
+    async with connected(gateway.port, 2) as reader:
+        for connection, command in (gateway.writer, b"PUBLISH news first"), (reader, b"GET key"):
+            await connection(b"MULTI")
+            await connection(*command.split())
+        await gateway.subscribe(b"SUBSCRIBE news")
+        publishing = asyncio.ensure_future(gateway.writer(b"EXEC"))
+        await asyncio.wait_for(reader(b"EXEC"), 30)
+    assert not publishing.done()
+    gateway.may_finish.set()
+    assert await publishing == ["*", ":1"]

@@ -295,8 +295,10 @@ class RedisConnection(asyncio.Protocol):
         return replies
 
     def _concern_subscribers(self, calls: list[CommandCall]) -> bool:
-        login = self._session.login
+        login, queued = self._session.login, self._session.queued
         writes_notify = login is not None and any(login.store.notified)
+        if queued is not None and any(each.command.name == "EXEC" for each in calls):
+            calls = queued.calls + calls
         return any(concerns_subscribers(each, writes_notify=writes_notify) for each in calls)
 
     def _refuse(self, error: RedisError) -> None:

@@ -15,7 +15,7 @@ from kvstore.redis.core.command import CommandCall, CommandFlag
 
 WAIT_S_MAX: Final = 2.0
 """A SUBSCRIBE that has run this long holds up nobody: it may be waiting through an outage."""
-_PUBLISHING: Final = ("PUBLISH", "SPUBLISH", "PUBSUB", "EXEC", "EVAL", "FCALL")
+_PUBLISHING: Final = ("PUBLISH", "SPUBLISH", "PUBSUB", "EVAL", "FCALL")
 """How the names of the commands begin that may publish, or count subscribers."""
 
 
