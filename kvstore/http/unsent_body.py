@@ -8,12 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import ExitStack
+from functools import cache
 from tempfile import TemporaryFile
-from typing import IO
+from typing import IO, Final
 
+import structlog
 from starlette.responses import Response
 
 from kvstore.http.capacity import Quota
+
+_log: Final = structlog.get_logger("kvstore.http")
 
 
 class UnsentBody:
@@ -43,7 +47,8 @@ class UnsentBody:
             stack.callback(files.release, weight)
             try:
                 self._file = stack.enter_context(await asyncio.to_thread(_file_of, self._data))
-            except OSError:
+            except OSError as problem:
+                _warn_once(problem.strerror)
                 return False
             self._data, self._resources = b"", stack.pop_all()
         return True
@@ -52,6 +57,15 @@ class UnsentBody:
         """Frees the memory or the file."""
         self._data = b""
         self._resources.close()
+
+
+@cache
+def _warn_once(reason: str | None) -> None:
+    _log.warning(
+        "slow downloads keep their memory, so other large transfers may get 503:"
+        " set TMPDIR to a writable folder with free space",
+        reason=reason,
+    )
 
 
 def _file_of(data: bytes | memoryview) -> IO[bytes]:

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 from starlette.responses import Response
+from structlog.testing import capture_logs
 
+from kvstore.http import unsent_body
 from kvstore.http.capacity import Quota
 from kvstore.http.unsent_body import UnsentBody
 
@@ -26,3 +28,16 @@ async def test_a_body_stays_whole_and_gives_its_room_back(
         assert await body.move_to_file(files, 10) == is_moved
         assert (await body.read(4, 4), files.used) == (b"ef", used + 10 * is_moved)
     assert files.used == used
+
+
+async def test_the_log_says_once_that_no_file_can_be_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+    unsent_body._warn_once.cache_clear()
+    with capture_logs() as logs, closing(UnsentBody(Response(b"abcdef"))) as body:
+        for _ in range(2):
+            await body.move_to_file(Quota(100, "files", 0), 10)
+    [warning] = logs
+    assert "set TMPDIR" in warning["event"]
+    assert warning["reason"] == "No such file or directory"
