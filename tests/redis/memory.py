@@ -43,6 +43,9 @@ class MemoryClient:
         self.snapshots = 0
         self.round_trips = 0
 
+    def _is_overloaded(self) -> bool:
+        return False
+
     def recover(self, lost: Iterable[bytes] = ()) -> None:
         """Loses the keys `lost`, and makes the revisions jump."""
         for key in lost:
