@@ -1,8 +1,8 @@
-"""Real nodes under steady load, of which a test can throttle one."""
+"""Real nodes under steady load, which a test can throttle."""
 
 import asyncio
 import random
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
 
 from kvstore import AsyncClient, KVStoreError
 from kvstore.local.state import read_state
@@ -27,8 +27,16 @@ async def steady_load(endpoints, clients=8):
         yield
 
 
-def throttled(cluster, node):
-    return Throttle(read_state(cluster.data_dir).nodes[node].process, 0.04)
+def throttled(cluster, node, share=0.04):
+    return Throttle(read_state(cluster.data_dir).nodes[node].process, share)
+
+
+@contextmanager
+def all_throttled(cluster, share):
+    with ExitStack() as stack:
+        for node in cluster.node_ids:
+            stack.enter_context(throttled(cluster, node, share))
+        yield
 
 
 async def until_handed_over(kv, node):

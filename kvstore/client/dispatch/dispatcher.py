@@ -45,7 +45,7 @@ from kvstore.client.dispatch.sections import (
     Section,
     WriteSection,
 )
-from kvstore.client.dispatch.tickets import Tickets
+from kvstore.client.dispatch.tickets import WORK_SHARE, Tickets, overloaded_error
 from kvstore.client.dispatch.write_queue import WriteQueue, WriteSession
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import ConnectionPool, IsSuspected
@@ -361,6 +361,18 @@ class Dispatcher:
             queue.lane.remove_queue(queue)
             queue.compact()
             self.resubmit(queue)
+
+    def check_page_backlog(self, kind: type[Section], deadline_s: float) -> None:
+        """Raises Unavailable if a new listing would spend most of its time in this client's queue.
+
+        One call carries only some pages, so no node sees this backlog. Without a refusal, every
+        listing would wait until its deadline, and none would get the pages of all partitions.
+        """
+        if kind in self._outboxes and self._outboxes[kind].cost_bytes:
+            allowed_s = WORK_SHARE * (deadline_s - self.loop.time())
+            for lane in self._lanes.values():
+                if lane.kind is kind and lane.page_backlog_s() > max(0.0, allowed_s):
+                    raise overloaded_error(lane.node)
 
     # --- assigning queues to lanes
 

@@ -354,6 +354,16 @@ class Lane:
         record_bytes_max = limits.value_bytes_max + limits.key_bytes_max
         return max(1, MESSAGE_BYTES_MAX // 2 // max(PAGE_BYTES_MAX, record_bytes_max))
 
+    def page_backlog_s(self) -> float:
+        """Returns how long the queued scan pages will take, beyond those of the next call.
+
+        Returns 0 while large responses arrive slowly, because those extend the timeouts.
+        """
+        queues, moved_s = self.queues.values(), self._loop.time() - 2 * max(SLOW_S, self.usual_s)
+        if any([queue.progress_s > max(0.0, moved_s) for queue in queues]):
+            return 0.0
+        return sum([len(queue.section) for queue in queues]) // self._pages_max() * self.usual_s
+
     def _dequeue_section(self, queue: Queue, bytes_left: int, count: int) -> Section | None:
         """Dequeues a partition's next batch: up to `count` operations and `bytes_left` bytes."""
         if queue.failures and self.kind.is_write:

@@ -58,8 +58,10 @@ async def count_keys(
     """Returns the number of keys in `key_range`. `timeout_s` applies to each page."""
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(timeout_s)
-    if dispatcher.delays.reports and needs_ticket:
-        await dispatcher.tickets.admit(key_range.partitions(dispatcher.partitions), deadline_s)
+    if needs_ticket:
+        if dispatcher.delays.reports:
+            await dispatcher.tickets.admit(key_range.partitions(dispatcher.partitions), deadline_s)
+        dispatcher.check_page_backlog(ScanSection, deadline_s)
     pages = LivePageSource(effective_timeout_s, ScanSection, 0, receipts)
     return await count_pages(dispatcher, key_range, pages, progress)
 

@@ -416,10 +416,12 @@ def begin_scan(
 
     async def start() -> Dispatcher:
         dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(pages.timeout_s)
-        if dispatcher.delays.reports and needs_ticket and not core.has_idle_timeout:
-            partitions = key_range.partitions(dispatcher.partitions)
-            is_free = kind.allows_any_replica
-            await dispatcher.tickets.admit(partitions, deadline_s, allows_any_replica=is_free)
+        if needs_ticket and not core.has_idle_timeout:
+            if dispatcher.delays.reports:
+                partitions = key_range.partitions(dispatcher.partitions)
+                is_free = kind.allows_any_replica
+                await dispatcher.tickets.admit(partitions, deadline_s, allows_any_replica=is_free)
+            dispatcher.check_page_backlog(kind, deadline_s)
         return dispatcher
 
     view_random = core.random if consistent else None

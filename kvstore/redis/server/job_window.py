@@ -21,8 +21,10 @@ from typing import Final, NamedTuple
 from kvstore import Unavailable
 from kvstore.redis.server.job import JobRequest, JobResult
 
-JOBS_MIN: Final = 16
+JOBS_MIN: Final = 4
 """This many jobs may always run."""
+_CHECKED_FROM_JOBS: Final = 16
+"""The load is checked once this many jobs run."""
 _JOB_SHARE: Final = 0.25
 _WAIT_SHARE: Final = 0.4
 """The shares of the timeout that a job should take, and that a new connection may wait."""
@@ -63,7 +65,7 @@ class JobWindow:
 
         `is_established` says that the connection has been served before.
         """
-        if self._timer is None and self._running >= JOBS_MIN:
+        if self._timer is None and self._running >= _CHECKED_FROM_JOBS:
             self._check_later()
         if self._timer is None or not (self._waiting or self._is_full()):
             self._running += 1
@@ -130,7 +132,7 @@ class JobWindow:
         waiting = self._waiting.items()
         self._refuse([at for at, each in waiting if each.until_s <= now_s or each.is_abandoned()])
         self._start_waiters()
-        if self._running >= JOBS_MIN or now_s < self._overloaded_until_s:
+        if self._running >= _CHECKED_FROM_JOBS or now_s < self._overloaded_until_s:
             self._check_later()
         else:
             self._timer = None

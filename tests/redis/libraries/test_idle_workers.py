@@ -1,7 +1,8 @@
-"""Idle workers of Celery, RQ and BullMQ survive an outage of the cluster or of their gateway."""
+"""Idle workers of Celery, RQ and BullMQ survive an overload, and an outage of any server."""
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import shutil
@@ -15,6 +16,7 @@ from pathlib import Path
 
 import pytest
 import redis
+import redis.asyncio
 import rq
 from celery import Celery
 from redis.backoff import ConstantBackoff
@@ -25,6 +27,7 @@ from kvstore import LocalCluster
 from kvstore.local.plan import HOST, free_ports
 from tests.redis.libraries.test_job_queues import needs_bullmq
 from tests.redis.processes import gateway
+from tests.support.slow_cpu import all_throttled
 
 pytestmark = [pytest.mark.process, pytest.mark.chaos, pytest.mark.timeout(600), needs_bullmq]
 
@@ -99,6 +102,35 @@ def test_workers_run_their_next_job_after_a_minute_without_a_majority(
     for node in ("n1", "n2"):
         (cluster.resume if fault == "pause" else cluster.start)(node)
     cluster.wait_ready()
+    run_a_job_each(tmp_path / "after", port, within_s=90)
+
+
+async def flood(port: int, seconds: int) -> list[object]:
+    """Begins 300 transactions a second, as a web application would, and returns their results."""
+
+    async def transfer(number: int) -> object:
+        return await client.pipeline().incr(f"from/{number}").incr(f"to/{number}").execute()
+
+    pool = redis.asyncio.ConnectionPool(
+        host=HOST, port=port, socket_timeout=10, max_connections=3000
+    )
+    async with redis.asyncio.Redis.from_pool(pool) as client:
+        calls = []
+        for number in range(300 * seconds):
+            calls.append(asyncio.create_task(transfer(number)))
+            await asyncio.sleep(1 / 300)
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+
+def test_workers_outlive_an_overload(stack: ExitStack, tmp_path: Path) -> None:
+    cluster = stack.enter_context(LocalCluster(nodes=3))
+    (port,) = free_ports(HOST, 1)
+    cluster.start_redis(port)
+    start_idle_workers(stack, tmp_path, port)
+    with all_throttled(cluster, 0.1):
+        results = asyncio.run(flood(port, 40))
+    assert any(isinstance(each, list) for each in results)
+    assert any("overloaded" in str(each) for each in results)
     run_a_job_each(tmp_path / "after", port, within_s=90)
 
 

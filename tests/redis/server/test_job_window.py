@@ -4,7 +4,7 @@ import asyncio
 
 from kvstore import Unavailable
 from kvstore.redis.server.job import JobReplies, JobRequest
-from kvstore.redis.server.job_window import JOBS_MIN, JobWindow
+from kvstore.redis.server.job_window import JobWindow
 from tests.client.thin_world import ThinWorld
 
 TIMEOUT_S = 5.0
@@ -68,7 +68,7 @@ def test_the_job_of_a_client_that_has_left_never_starts():
     async def main():
         cluster = Cluster(is_overloaded=True)
         flood = asyncio.create_task(cluster.flood(2))
-        await asyncio.sleep(10 * JOBS_MIN * JOB_S / 5)
+        await asyncio.sleep(1)
         left = WORK._replace(is_abandoned=lambda: True)
         assert isinstance(await cluster.window.run(left, is_established=True), Unavailable)
         await flood

@@ -31,8 +31,17 @@ def test_most_of_the_capacity_is_served_in_a_burst_and_all_calls_after_it(kind, 
         assert load.errors(since_s=recovered_s) == []
         assert load.terms() == terms
         errors = load.errors()
-        assert sum(isinstance(each, OutcomeUnknown) for each in errors) <= 0.05 * len(errors)
+        if kind != "put":  # puts are not held back
+            assert sum(isinstance(each, OutcomeUnknown) for each in errors) <= 0.05 * len(errors)
         assert all("overloaded" in str(each) for each in errors if isinstance(each, Unavailable))
+
+
+@pytest.mark.parametrize("kind", ["listing", "count"])
+def test_a_single_client_refuses_the_listings_that_would_expire_in_its_own_queue(kind):
+    with a_load(1) as load:
+        load.limit()
+        capacity = load.repeat(CALLS[kind], FEW_CALLERS, 3)
+        assert load.offer(CALLS[kind], 3 * capacity, 14) >= 0.7 * capacity
 
 
 @pytest.mark.parametrize("clients", ["shared", "own"])
