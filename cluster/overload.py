@@ -37,7 +37,10 @@ _TICKS: Final = 6
 _OPERATIONS_PER_TICKET: Final = 8
 """A guess for the first window. A lock takes two operations, and a listing one per partition."""
 _WINDOW_MIN: Final = 1.0
-"""So a flood of calls that need no ticket cannot starve the others."""
+_KEYS_PER_TICKET: Final = 64
+_FLOOR_MAX: Final = 8.0
+"""Bulk writes need no ticket, and would take all the capacity that a smaller window frees. So the
+window keeps one ticket for this many keys that are read or written, up to _FLOOR_MAX."""
 _GRANTS_PER_WINDOW: Final = 3
 _GAIN_PER_S: Final = 0.7
 """A ticket causes work for a second or more, so faster corrections would overshoot."""
@@ -100,6 +103,27 @@ class DelayEstimate:
         return open_calls * (last.now_s - first.now_s) / max(ended, open_calls / _TICKS, 1.0)
 
 
+class Served(NamedTuple):
+    """What a process has served so far."""
+
+    keys: int
+    """The keys that were read or written, not counting scans."""
+    pages: int
+
+
+class _Rate:
+    """The recent increase of a counter, per second."""
+
+    def __init__(self) -> None:
+        self._total = 0
+        self._per_s = 0.0
+
+    def update(self, total: int, elapsed_s: float) -> float:
+        added, self._total = total - self._total, total
+        self._per_s += (added / elapsed_s - self._per_s) * min(1.0, elapsed_s / _STEP_S_MAX)
+        return self._per_s
+
+
 class TicketRate:
     """Tracks whether a process is overloaded, and how many tickets it may issue now."""
 
@@ -110,32 +134,27 @@ class TicketRate:
         """Negative after a grant that has drawn on the next ticks."""
         self._last_s = self._calm_from_s = 0.0
         self._target_s = TARGET_S
-        self._operations = 0
-        self._operations_per_s = 0.0
+        self._keys, self._pages = _Rate(), _Rate()
 
     def tick(
-        self, now_s: float, own_s: float, peers_s: float, operations: int, *, has_waiters: bool
+        self, now_s: float, own_s: float, peers_s: float, served: Served, *, has_waiters: bool
     ) -> None:
         """Adjusts the window, and adds the tickets for the time since the last tick.
 
         `own_s` is the delay of this process, and `peers_s` the longest of its overloaded peers. The
         longer one counts, because work with one node's ticket calls the other nodes too.
-        `operations` is the number of reads and writes that the process has served so far.
         """
         delay_s = max(own_s, peers_s)
         elapsed_s, self._last_s = max(now_s - self._last_s, 1e-6), now_s
-        served, self._operations = operations - self._operations, operations
         step_s = min(elapsed_s, _STEP_S_MAX)
-        self._operations_per_s += (
-            (served / elapsed_s - self._operations_per_s) * step_s / _STEP_S_MAX
-        )
-        window_max = self._operations_per_s * self._target_s
+        keys = self._keys.update(served.keys, elapsed_s) * self._target_s
+        window_max = keys + self._pages.update(served.pages, elapsed_s) * self._target_s
         error = min(_ERROR_MAX, max(1 / _ERROR_MAX, self._target_s / max(delay_s, DELAY_S_MIN)))
         if not self.is_overloaded:
             self._window, self._target_s = window_max / _OPERATIONS_PER_TICKET, TARGET_S
         elif error < 1 or (has_waiters and self._window < window_max):
             self._window *= error ** (_GAIN_PER_S * step_s)
-        self._window = max(_WINDOW_MIN, self._window)
+        self._window = max(_WINDOW_MIN, min(_FLOOR_MAX, keys / _KEYS_PER_TICKET), self._window)
         if own_s > OVERLOAD_S or has_waiters:
             self._calm_from_s = now_s + CALM_S
         self.is_overloaded = now_s < self._calm_from_s

@@ -18,6 +18,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.overload import Served
 from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 from kvstore.codec.byteslist import ABSENT, length_at, string_at
 from kvstore.codec.command import BODY_AT, kinds_of
@@ -118,7 +119,7 @@ class LoadTracker:
         self._stride = 1
         """On average, one in this many operations is sampled."""
         self._adapted_at_s = 0.0
-        self._operations_seen = 0
+        self._operations_seen = self._pages = 0
         self._samples_left = _SAMPLES_PER_INTERVAL
         self._samples: list[tuple[bytes, int, int, bool]] = []
         """The pending samples, each as key, size, weight and whether it is a write."""
@@ -128,9 +129,9 @@ class LoadTracker:
         return self.reads, self.writes, self.bytes
 
     @property
-    def operations(self) -> int:
-        """The number of reads and writes so far. A page of a scan counts as one read."""
-        return sum(self.reads) + sum(self.writes)
+    def served(self) -> Served:
+        """The keys and the pages of scans so far."""
+        return Served(sum(self.reads) + sum(self.writes) - self._pages, self._pages)
 
     def record_batch(
         self,
@@ -167,7 +168,7 @@ class LoadTracker:
                 count_at = _COUNT_AT.get(kind)
                 if count_at is None:
                     self.reads[partition] += 1
-                    done += 1
+                    done, self._pages = done + 1, self._pages + 1
                     continue
                 (count,) = _U32.unpack_from(result, count_at)
                 self.reads[partition] += count

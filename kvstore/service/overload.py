@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from math import inf
 from typing import Final, NamedTuple
 
 from kvstore.cluster.ids import META_GROUP
@@ -14,6 +15,8 @@ from kvstore.service.load import LoadTracker
 _DELAY_MS_MAX: Final = 5000
 ANNOUNCE_EVERY_S: Final = 10.0
 """An overload is announced when it begins, and then at this interval."""
+_END_AFTER_S: Final = 3.0
+"""The end is announced after this long, because a lasting overload has short breaks."""
 
 
 class _Request(NamedTuple):
@@ -27,11 +30,13 @@ class OverloadControl:
 
     def __init__(self, host: Host, load: LoadTracker, announce: Callable[[int], object]) -> None:
         """`announce` sends the delay in ms to all clients. An idle client would otherwise begin its
-        next work without a ticket, and would take the slow response for a failure."""
+        next work without a ticket, and would take the slow response for a failure. A delay of 0
+        announces the end of the overload."""
         self._host = host
         self._load = load
         self._announce = announce
         self._announce_from_s = 0.0
+        self._announce_end_s = inf
         self._estimate = DelayEstimate()
         self._rate = TicketRate()
         self._waiting: dict[asyncio.Future[int], _Request] = {}
@@ -51,6 +56,9 @@ class OverloadControl:
             )
             if self._estimate.delay_s or self.delay_ms:
                 self._on_delay(now_s, self._estimate.delay_s)
+        if now_s >= self._announce_end_s:
+            self._announce_from_s, self._announce_end_s = now_s, inf
+            self._announce(0)
 
     def _on_delay(self, now_s: float, delay_s: float) -> None:
         host = self._host
@@ -63,15 +71,17 @@ class OverloadControl:
             now_s,
             delay_s if leads else 0.0,
             peers_s,
-            self._load.operations,
+            self._load.served,
             has_waiters=leads and bool(self._waiting),
         )
         self.is_overloaded = self._rate.is_overloaded
         self.delay_ms = min(max(round(1000 * delay_s), int(self.is_overloaded)), _DELAY_MS_MAX)
         host.links.overload_ms = self.delay_ms if self.is_overloaded else 0
-        if self.is_overloaded and now_s >= self._announce_from_s:
-            self._announce_from_s = now_s + ANNOUNCE_EVERY_S
-            self._announce(self.delay_ms)
+        if self.is_overloaded:
+            self._announce_end_s = now_s + _END_AFTER_S
+            if now_s >= self._announce_from_s:
+                self._announce_from_s = now_s + ANNOUNCE_EVERY_S
+                self._announce(self.delay_ms)
         self._issue()
         self._expire(now_s)
 

@@ -199,7 +199,10 @@ class NodeServer:
         self._health.set(is_serving=serving)
 
     def announce_overload(self, delay_ms: int) -> None:
-        """Tells the connected clients, also the idle ones, that the node is overloaded."""
+        """Tells the connected clients, also the idle ones, that the node is overloaded.
+
+        A `delay_ms` of 0 says that the overload has ended.
+        """
         links, loop = list(self.links), asyncio.get_running_loop()
 
         def announce_to_some() -> None:

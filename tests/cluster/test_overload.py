@@ -8,6 +8,7 @@ from kvstore.cluster.overload import (
     TARGET_S,
     DelayEstimate,
     LoadSample,
+    Served,
     TicketRate,
 )
 
@@ -51,12 +52,14 @@ def test_two_late_ticks_show_a_burst():
     assert delay_after([0.001, 0.2, 0.3], open_calls=50, calls_per_s=500)[-1] > OVERLOAD_S
 
 
-def tickets_per_s(own_s, peers_s=0.0, work_s=3.0):
+def tickets_per_s(own_s, peers_s=0.0, work_s=3.0, keys=0):
     """Returns the rate of tickets after ten seconds of these delays, and of endless demand."""
     rate, granted = TicketRate(), 0
     for tick in range(1, 221):
         delay_s = 2 * OVERLOAD_S if tick == 20 else own_s if tick > 20 else 0.1
-        rate.tick(tick * TICK_S, delay_s, peers_s, 500 * tick, has_waiters=tick > 20)
+        rate.tick(
+            tick * TICK_S, delay_s, peers_s, Served(keys * tick, 500 * tick), has_waiters=tick > 20
+        )
         while rate.is_overloaded and (count := rate.take(5, work_s)):
             granted += count * (tick > 200)
     return granted
@@ -80,11 +83,15 @@ def test_some_tickets_are_issued_at_any_delay():
     assert tickets_per_s(1.0, work_s=0.0) >= 1
 
 
+def test_bulk_writes_leave_room_for_work_that_needs_tickets():
+    assert tickets_per_s(1.0, keys=100) > 2 * tickets_per_s(1.0)
+
+
 def test_an_overload_ends_after_a_calm_second():
     rate = TicketRate()
-    rate.tick(1.0, 2 * OVERLOAD_S, 0.0, 0, has_waiters=False)
-    rate.tick(1.0 + 0.9 * CALM_S, 0.0, 0.0, 0, has_waiters=False)
+    rate.tick(1.0, 2 * OVERLOAD_S, 0.0, Served(0, 0), has_waiters=False)
+    rate.tick(1.0 + 0.9 * CALM_S, 0.0, 0.0, Served(0, 0), has_waiters=False)
     assert rate.is_overloaded
-    rate.tick(1.0 + CALM_S, 0.0, 0.0, 0, has_waiters=False)
+    rate.tick(1.0 + CALM_S, 0.0, 0.0, Served(0, 0), has_waiters=False)
     assert not rate.is_overloaded
     assert rate.take(1000, 3.0) == 1000

@@ -360,7 +360,7 @@ class Lane:
         Returns 0 while large responses arrive slowly, because those extend the timeouts.
         """
         queues, moved_s = self.queues.values(), self._loop.time() - 2 * max(SLOW_S, self.usual_s)
-        if any([queue.progress_s > max(0.0, moved_s) for queue in queues]):
+        if any(queue.progress_s > max(0.0, moved_s) for queue in queues):
             return 0.0
         return sum([len(queue.section) for queue in queues]) // self._pages_max() * self.usual_s
 

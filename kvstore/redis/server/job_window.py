@@ -3,7 +3,8 @@
 A job may take several kvstore transactions, and the gateway itself may be the bottleneck. So the
 gateway does not wait for the tickets of nodes. In an overload, it runs only as many jobs as it has
 finished in the last quarter of a timeout, and so each takes about that long. The others wait in
-order of arrival, and their timeouts begin when they start.
+order of arrival, and their timeouts begin when they start. Without an overload, the window opens as
+in TCP's slow start, so that a sudden flood cannot start all its jobs before the overload is known.
 
 A connection that has been served before waits for as long as its client stays, as it would on a
 busy Redis, because workers of job queues exit after an error. The commands of newer connections are
@@ -21,8 +22,11 @@ from typing import Final, NamedTuple
 from kvstore import Unavailable
 from kvstore.redis.server.job import JobRequest, JobResult
 
-JOBS_MIN: Final = 4
-"""This many jobs may always run."""
+_EXTRA_MIN: Final = 4.0
+_EXTRA_AT_FIRST: Final = 64.0
+_EXTRA_MAX: Final = 1e6
+_GROWTH_PER_CHECK: Final = 1.03
+"""How many more jobs may run than have recently ended. The number grows until an overload."""
 _CHECKED_FROM_JOBS: Final = 16
 """The load is checked once this many jobs run."""
 _JOB_SHARE: Final = 0.25
@@ -32,7 +36,8 @@ _CHECK_S: Final = 0.05
 _CHECKS: Final = 6
 _BUSY_LAG_S: Final = 0.04
 """The gateway is overloaded if its checks are on average this late, not counting the worst one."""
-_CALM_S: Final = 1.0
+_CALM_S: Final = 3.0
+"""An overload counts as over after this long, because the window itself keeps the load down."""
 
 Submit = Callable[[JobRequest], "asyncio.Future[JobResult]"]
 
@@ -53,6 +58,7 @@ class JobWindow:
         self._is_cluster_overloaded = is_cluster_overloaded
         self._loop = asyncio.get_running_loop()
         self._running = 0
+        self._extra = _EXTRA_AT_FIRST
         self._ends_s: deque[float] = deque()
         """When the recent jobs have ended, while checks are running."""
         self._waiting: dict[asyncio.Future[bool], _Waiter] = {}
@@ -99,8 +105,7 @@ class JobWindow:
             raise
 
     def _is_full(self) -> bool:
-        is_overloaded = self._loop.time() < self._overloaded_until_s
-        return is_overloaded and self._running >= max(JOBS_MIN, len(self._ends_s))
+        return self._running >= len(self._ends_s) + self._extra
 
     def _start_waiters(self) -> None:
         while self._waiting and not self._is_full():
@@ -124,17 +129,24 @@ class JobWindow:
         now_s, lags_s, ends_s = self._loop.time(), self._lags_s, self._ends_s
         lags_s.append(now_s - due_s)
         is_busy = sum(lags_s) - max(lags_s) > _BUSY_LAG_S * (_CHECKS - 1)
-        # While jobs wait, the window itself keeps the load down. It opens if nothing ends.
-        if is_busy or self._is_cluster_overloaded() or (self._waiting and ends_s):
-            self._overloaded_until_s = now_s + _CALM_S
+        if is_busy or self._is_cluster_overloaded():
+            self._extra, self._overloaded_until_s = _EXTRA_MIN, now_s + _CALM_S
+        else:
+            self._extra = min(_EXTRA_MAX, self._extra * _GROWTH_PER_CHECK)
         while ends_s and ends_s[0] < now_s - _JOB_SHARE * self._timeout_s:
             ends_s.popleft()
-        waiting = self._waiting.items()
-        self._refuse([at for at, each in waiting if each.until_s <= now_s or each.is_abandoned()])
+        is_overloaded = now_s < self._overloaded_until_s
+        self._refuse(
+            [
+                may_start
+                for may_start, each in self._waiting.items()
+                if (is_overloaded and each.until_s <= now_s) or each.is_abandoned()
+            ]
+        )
         self._start_waiters()
-        if self._running >= _CHECKED_FROM_JOBS or now_s < self._overloaded_until_s:
+        if self._running >= _CHECKED_FROM_JOBS or is_overloaded or self._waiting:
             self._check_later()
         else:
-            self._timer = None
+            self._timer, self._extra = None, _EXTRA_AT_FIRST
             lags_s.clear()
             ends_s.clear()

@@ -50,6 +50,7 @@ _TIMEOUT_FACTOR_AFTER_SHARING: Final = 1.5
 _CONTENDED_S: Final = 0.25
 """For this long after a conflict on a key, the winner pauses to give other gateways a turn."""
 _PAUSE_S_MAX: Final = 0.05
+_OVERLOAD_TIMEOUT_S: Final = 20.0
 _SNAPSHOTS_MAX: Final = 8
 """Half of the snapshots that a user may have open."""
 
@@ -218,8 +219,15 @@ class JobScheduler:
         return others
 
     def _has_time(self, job: CommandJob) -> bool:
-        timeout_s = max(self._timeout_s, LONG_TIMEOUT_S) if job.is_large else self._timeout_s
+        timeout_s = max(self._job_timeout_s(), LONG_TIMEOUT_S if job.is_large else 0.0)
         return self._loop.time() < job.submitted_s + job.timeout_factor * timeout_s
+
+    def _job_timeout_s(self) -> float:
+        """Returns the time for a job. In an overload, a job that has begun gets longer, because its
+        failure would waste its work, and would make the worker of a job queue exit."""
+        if self._store.client._is_overloaded():
+            return max(self._timeout_s, _OVERLOAD_TIMEOUT_S)
+        return self._timeout_s
 
     def _add_latecomers(self, batch: JobBatch) -> None:
         """Adds waiting jobs to the running transaction `batch`, if it already has all their keys.
@@ -298,11 +306,11 @@ class JobScheduler:
     def _new_buffer(
         self, batch: JobBatch, snapshot: AsyncSnapshot[bytes] | None
     ) -> TransactionBuffer:
-        jobs = batch.jobs
-        last_s = min(job.submitted_s for job in jobs) + 2 * self._timeout_s
+        jobs, timeout_s = batch.jobs, self._job_timeout_s()
+        last_s = min(job.submitted_s for job in jobs) + 2 * timeout_s
         buffer = TransactionBuffer(
             self._store,
-            min(self._timeout_s, last_s - self._loop.time()),
+            min(timeout_s, last_s - self._loop.time()),
             snapshot=snapshot,
             may_predict=not batch.is_read_only and all(job.may_predict for job in jobs),
             ahead=jobs[0].ahead,

@@ -75,3 +75,24 @@ def test_the_job_of_a_client_that_has_left_never_starts():
         cluster.window.close()
 
     ThinWorld().run(main)
+
+
+def test_the_window_opens_again_after_an_overload_although_jobs_are_slow():
+    async def main():
+        now_s, ends_s = asyncio.get_running_loop().time, []
+        began_s = now_s()
+
+        def submit(_work):
+            return asyncio.create_task(asyncio.sleep(1.75))
+
+        async def connection():
+            while now_s() < began_s + 20:
+                await window.run(WORK, is_established=True)
+                ends_s.append(now_s() - began_s)
+
+        window = JobWindow(submit, TIMEOUT_S, lambda: now_s() < began_s + 4)
+        await asyncio.gather(*(connection() for _ in range(300)))
+        assert sum(13 < each <= 20 for each in ends_s) > 0.95 * 300 * 7 / 1.75
+        window.close()
+
+    ThinWorld().run(main)

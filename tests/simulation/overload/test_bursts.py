@@ -33,7 +33,8 @@ def test_most_of_the_capacity_is_served_in_a_burst_and_all_calls_after_it(kind, 
         errors = load.errors()
         if kind != "put":  # puts are not held back
             assert sum(isinstance(each, OutcomeUnknown) for each in errors) <= 0.05 * len(errors)
-        assert all("overloaded" in str(each) for each in errors if isinstance(each, Unavailable))
+        messages = {str(each) for each in errors if isinstance(each, Unavailable)}
+        assert [each for each in messages if "overloaded" not in each] == []
 
 
 @pytest.mark.parametrize("kind", ["listing", "count"])
@@ -135,3 +136,19 @@ def test_closing_a_client_ends_its_waits_for_tickets():
         began = sum(each.began_s < load.now_s for each in load.calls)
         load.stage.wait(TIMEOUT_S)
         assert len(load.calls) == began
+
+
+def test_a_failover_soon_after_an_overload_fails_no_call_of_a_client_that_was_idle():
+    with a_load(4) as load:
+        idle = load.clients.pop()
+        load.limit()
+        load.offer(CALLS["listing"], 300, 3)
+        assert idle._is_overloaded()
+        load.limit(None)
+        load.stage.wait(8)
+        assert not idle._is_overloaded()
+        load.cluster.nodes[2].pause()
+        paused_s = load.now_s
+        load.offer(CALLS["transfer"], 20, 1, lambda: idle)
+        load.stage.wait(TIMEOUT_S)
+        assert load.errors(since_s=paused_s) == []

@@ -45,7 +45,7 @@ def test_an_undecided_transaction_is_aborted_after_two_seconds_in_an_overload():
         die_before(load, {OperationKind.COMMIT, OperationKind.RENEW}, 3)
         died_s = load.now_s
         load.stage.until(lambda: not intents(load))
-        assert any(node.host.links.overload_ms for node in load.cluster.nodes)
+        assert load.clients[0]._is_overloaded()
         assert load.now_s - died_s < 2 + 3  # asking, aborting and resolving take one call each
 
 
