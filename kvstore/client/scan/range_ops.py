@@ -58,7 +58,7 @@ async def count_keys(
     """Returns the number of keys in `key_range`. `timeout_s` applies to each page."""
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(timeout_s)
-    if needs_ticket:
+    if needs_ticket and not core.has_idle_timeout:
         if dispatcher.delays.reports:
             await dispatcher.tickets.admit(key_range.partitions(dispatcher.partitions), deadline_s)
         dispatcher.check_page_backlog(ScanSection, deadline_s)

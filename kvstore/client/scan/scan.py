@@ -16,6 +16,7 @@ import contextlib
 from asyncio import Future, TimerHandle
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from math import ceil, sqrt
 from random import Random
@@ -58,6 +59,8 @@ KEEP_ALIVE_AFTER_S: Final = 5.0
 """A snapshot that was idle this long gets a keep-alive. A partition may have no keys in a long
 stretch of the range, and the reader may pause.
 """
+Start = Callable[[Waits], Awaitable[Dispatcher]]
+"""Returns the dispatcher once a scan may begin. Closing the scan ends the function's waits."""
 _END_WAIT_S: Final = 0.005
 PAUSE_S_MAX: Final = 600.0
 """After a pause this long, keep-alives stop and the nodes release the scan's snapshots."""
@@ -112,7 +115,7 @@ class ScanMerger:
 
     async def entries(
         self,
-        start: Callable[[], Awaitable[Dispatcher]],
+        start: Start,
         convert: Convert[T],
         prefix_bytes: int,
     ) -> AsyncGenerator[T, None]:
@@ -157,10 +160,10 @@ class ScanMerger:
             if closing := self._close(dispatcher):
                 await asyncio.wait(closing, timeout=VIEW_ACTION_TIMEOUT_S)
 
-    async def _begin(self, start: Callable[[], Awaitable[Dispatcher]]) -> Dispatcher | None:
+    async def _begin(self, start: Start) -> Dispatcher | None:
         """Connects, and requests the first pages. Returns None if the scan is closed meanwhile."""
         try:
-            dispatcher = await self._waits.run(start)
+            dispatcher = await start(self._waits)
             self._parts = self._start_partition_scans(dispatcher)
         except WaitEnded:
             return None
@@ -304,7 +307,7 @@ class AsyncScan(Generic[T]):
 
     def __init__(
         self,
-        start: Callable[[], Awaitable[Dispatcher]],
+        start: Start,
         wanted: ScanRange,
         since: Cursor,
         asking: PageSource,
@@ -414,13 +417,15 @@ def begin_scan(
         core.checked_timeout_s(timeout_s), kind, bound, checked_receipts(receipts)
     )
 
-    async def start() -> Dispatcher:
-        dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(pages.timeout_s)
+    async def start(waits: Waits) -> Dispatcher:
+        dispatcher, deadline_s = core.begin_nowait(timeout_s) or await waits.run(
+            partial(core.begin, pages.timeout_s)
+        )
         if needs_ticket and not core.has_idle_timeout:
             if dispatcher.delays.reports:
                 partitions = key_range.partitions(dispatcher.partitions)
-                is_free = kind.allows_any_replica
-                await dispatcher.tickets.admit(partitions, deadline_s, allows_any_replica=is_free)
+                admit, is_free = dispatcher.tickets.admit, kind.allows_any_replica
+                await waits.run(partial(admit, partitions, deadline_s, allows_any_replica=is_free))
             dispatcher.check_page_backlog(kind, deadline_s)
         return dispatcher
 

@@ -16,6 +16,7 @@ from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.usage import UsageChecks, missing_call
 from kvstore.client.values import ByKey, Codec, V, record_of
+from kvstore.client.waits import Waits
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.record import Record
 from kvstore.codec.scan import Page, Scan
@@ -238,8 +239,8 @@ class AsyncSnapshot(Generic[V]):
             raise InvalidArgument("the cursor is pinned to another scan's moment; use its `cursor`")
         pages = _SnapshotPageSource(self._views, self._core.checked_timeout_s(timeout_s))
 
-        async def start() -> Dispatcher:
-            return (await self._core.begin(timeout_s))[0]
+        async def start(waits: Waits) -> Dispatcher:
+            return (await waits.run(lambda: self._core.begin(timeout_s)))[0]
 
         return AsyncScan(start, key_range, since, pages, convert, views=None, prefix=self._prefix)
 
