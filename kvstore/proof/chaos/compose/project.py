@@ -142,8 +142,9 @@ class RunProject:
         sharing = [s for s in self._file.section("services").values() if _image_of(s) == image]
         builds = [s["build"] for s in (node.service, *(sharing if image else ())) if "build" in s]
         if not builds:
-            # Any other policy could move the user's tag to a newer image.
-            policy = "never" if node.service.get("pull_policy") == "never" else "missing"
+            # Any other policy could move the user's tag to a newer image. Compose 1.29 lacks the
+            # synonym `missing`.
+            policy = "never" if node.service.get("pull_policy") == "never" else "if_not_present"
             return {"image": node.service.get("image"), "pull_policy": policy}
         build = _only(_KEPT_OF_BUILD, builds[0])
         builder = self._builders.setdefault(json.dumps(build, sort_keys=True), node.name)

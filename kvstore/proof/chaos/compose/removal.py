@@ -96,7 +96,9 @@ def _intermediate_images(log: str, folder: Path) -> list[str]:
         parent = images[image].get("Parent", "")[_SHORT_ID] if image in images else ""
         return [image, *lineage(parent)] if parent else [image]
 
-    own = [each for each in images if each in layers or layers[-1] in lineage(each)]
+    # Only this build can have used a layer of its own. The user may build on any other.
+    is_last_own = layers[-1] in images and not images[layers[-1]]["RepoTags"]
+    own = [e for e in images if e in layers or (is_last_own and layers[-1] in lineage(e))]
     # A tagged image is a base that the build has pulled, or one that the user has built meanwhile.
     needed = {layer for each in images if images[each]["RepoTags"] for layer in lineage(each)}
     return sorted(set(own) - needed, key=lambda each: -len(lineage(each)))

@@ -88,7 +88,7 @@ def test_an_image_that_the_file_builds_gets_a_tag_of_the_run_in_every_node():
     assert project.builders == ["n1"]
     assert n1["image"] == n2["image"] == "run:1"
     assert n1["build"].keys() == {"context", "labels"}
-    assert (n3["image"], n3["pull_policy"]) == ("released", "missing")
+    assert (n3["image"], n3["pull_policy"]) == ("released", "if_not_present")
 
 
 @pytest.mark.parametrize(
