@@ -60,6 +60,7 @@ SLOW_S: Final = 0.5
 """A call is slow once it has been in flight this long, and so is a response in transit."""
 _SILENT_SLOW_S: Final = 0.02
 """Replaces SLOW_S at a node that has let an earlier call wait in vain."""
+_PACE_CALLS: Final = 4
 LARGE_WRITE_S_MAX: Final = 300.0
 """How long a large write of a bulk job may take, while its leader reports progress."""
 
@@ -215,6 +216,8 @@ class Lane:
         """A moving average of the duration of calls."""
         self._fastest_s = 0.0
         """The duration of the fastest call that was served, or 0 before the first."""
+        self._full_calls = 0
+        """How many calls in a row have left operations in the queues."""
         self.was_slow = False
         """Whether the latest response came slowly, which may mean that the node is overloaded."""
         self._early_timer: asyncio.TimerHandle | None = None
@@ -340,6 +343,7 @@ class Lane:
                 count -= len(section.futures)
                 if not is_single or not queue.has_pending:
                     break  # one log entry for each partition and call
+        self._full_calls = self._full_calls + 1 if count <= 0 and self.queues else 0
         return parts
 
     def _is_full(self) -> bool:
@@ -357,12 +361,16 @@ class Lane:
     def page_backlog_s(self) -> float:
         """Returns how long the queued scan pages will take, beyond those of the next call.
 
-        Returns 0 while large responses arrive slowly, because those extend the timeouts.
+        Returns 0 until some calls have shown the pace of this backlog, and while large responses
+        arrive slowly, because those extend the timeouts.
         """
         queues, moved_s = self.queues.values(), self._loop.time() - 2 * max(SLOW_S, self.usual_s)
-        if any(queue.progress_s > max(0.0, moved_s) for queue in queues):
+        if self._full_calls < _PACE_CALLS or any(
+            queue.progress_s > max(0.0, moved_s) for queue in queues
+        ):
             return 0.0
-        return sum([len(queue.section) for queue in queues]) // self._pages_max() * self.usual_s
+        calls = sum([len(queue.section) for queue in queues]) // self._pages_max()
+        return calls * self.usual_s / max(1, len(self.calls))
 
     def _dequeue_section(self, queue: Queue, bytes_left: int, count: int) -> Section | None:
         """Dequeues a partition's next batch: up to `count` operations and `bytes_left` bytes."""

@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from math import inf
 from typing import Final, NamedTuple
 
 from kvstore import Unavailable
@@ -27,6 +28,9 @@ _EXTRA_AT_FIRST: Final = 64.0
 _EXTRA_MAX: Final = 1e6
 _GROWTH_PER_CHECK: Final = 1.03
 """How many more jobs may run than have recently ended. The number grows until an overload."""
+_DETECTION_S: Final = 1.0
+"""Jobs that cause no overload within this time are slow for another reason, such as an outage. The
+number then doubles at each check."""
 _CHECKED_FROM_JOBS: Final = 16
 """The load is checked once this many jobs run."""
 _JOB_SHARE: Final = 0.25
@@ -63,7 +67,7 @@ class JobWindow:
         """When the recent jobs have ended, while checks are running."""
         self._waiting: dict[asyncio.Future[bool], _Waiter] = {}
         self._lags_s: deque[float] = deque(maxlen=_CHECKS)
-        self._overloaded_until_s = 0.0
+        self._overloaded_until_s = self._doubles_from_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     async def run(self, work: JobRequest, *, is_established: bool) -> JobResult:
@@ -72,6 +76,7 @@ class JobWindow:
         `is_established` says that the connection has been served before.
         """
         if self._timer is None and self._running >= _CHECKED_FROM_JOBS:
+            self._doubles_from_s = self._loop.time() + _DETECTION_S
             self._check_later()
         if self._timer is None or not (self._waiting or self._is_full()):
             self._running += 1
@@ -94,7 +99,7 @@ class JobWindow:
         self._refuse(list(self._waiting))
 
     async def _wait(self, work: JobRequest, is_established: bool) -> bool:
-        wait_s = float("inf") if is_established else _WAIT_SHARE * self._timeout_s
+        wait_s = inf if is_established else _WAIT_SHARE * self._timeout_s
         may_start: asyncio.Future[bool] = self._loop.create_future()
         self._waiting[may_start] = _Waiter(work.is_abandoned, self._loop.time() + wait_s)
         try:
@@ -131,8 +136,10 @@ class JobWindow:
         is_busy = sum(lags_s) - max(lags_s) > _BUSY_LAG_S * (_CHECKS - 1)
         if is_busy or self._is_cluster_overloaded():
             self._extra, self._overloaded_until_s = _EXTRA_MIN, now_s + _CALM_S
+            self._doubles_from_s = inf
         else:
-            self._extra = min(_EXTRA_MAX, self._extra * _GROWTH_PER_CHECK)
+            growth = 2.0 if now_s >= self._doubles_from_s else _GROWTH_PER_CHECK
+            self._extra = min(_EXTRA_MAX, self._extra * growth)
         while ends_s and ends_s[0] < now_s - _JOB_SHARE * self._timeout_s:
             ends_s.popleft()
         is_overloaded = now_s < self._overloaded_until_s

@@ -96,3 +96,19 @@ def test_the_window_opens_again_after_an_overload_although_jobs_are_slow():
         window.close()
 
     ThinWorld().run(main)
+
+
+def test_jobs_that_are_stuck_in_an_outage_hold_up_others_only_briefly():
+    async def main():
+        def submit(work):
+            return asyncio.create_task(asyncio.sleep(TIMEOUT_S if work is WORK else 0))
+
+        window = JobWindow(submit, TIMEOUT_S, lambda: False)
+        stuck = asyncio.gather(*(window.run(WORK, is_established=True) for _ in range(5000)))
+        await asyncio.sleep(0)
+        async with asyncio.timeout(1.5):
+            await window.run(WORK._replace(database=1), is_established=True)
+        await stuck
+        window.close()
+
+    ThinWorld().run(main)

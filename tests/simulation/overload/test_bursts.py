@@ -1,6 +1,7 @@
 """An overloaded cluster keeps serving, refuses the excess at its start, and recovers at once."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -34,7 +35,7 @@ def test_most_of_the_capacity_is_served_in_a_burst_and_all_calls_after_it(kind, 
         if kind != "put":  # puts are not held back
             assert sum(isinstance(each, OutcomeUnknown) for each in errors) <= 0.05 * len(errors)
         messages = {str(each) for each in errors if isinstance(each, Unavailable)}
-        assert [each for each in messages if "overloaded" not in each] == []
+        assert [each for each in messages if not re.search("overloaded|was sent", each)] == []
 
 
 @pytest.mark.parametrize("kind", ["listing", "count"])

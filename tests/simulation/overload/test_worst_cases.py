@@ -16,10 +16,10 @@ async def any_work(kv, pick):
     await CALLS[("listing", "transfer", "lock", "update")[pick(4)]](kv, pick)
 
 
-def distant_client(load):
+def distant_client(load, distance_s=0.15):
     for node in load.cluster.nodes:
-        load.cluster.network.link("load", node.name).distance_s = 0.15
-        load.cluster.network.link(node.name, "load").distance_s = 0.15
+        load.cluster.network.link("load", node.name).distance_s = distance_s
+        load.cluster.network.link(node.name, "load").distance_s = distance_s
 
 
 def slow_disks(load):
@@ -48,6 +48,18 @@ def test_a_gather_of_many_transactions_commits_all(count):
         load.limit(WHOLE_CORE)
         load.run(gather())
         assert (len(load.calls), load.errors()) == (count, [])
+
+
+def test_a_gather_of_listings_succeeds_after_a_slow_call():
+    async def gather():
+        await asyncio.gather(*(load.call(listing, load.clients[0]) for _ in range(500)))
+
+    with a_load(1) as load:
+        distant_client(load)
+        load.run(listing(load.clients[0], lambda _count: 0))
+        distant_client(load, 0.0)
+        load.run(gather())
+        assert load.errors() == []
 
 
 def test_a_transaction_may_sleep_list_and_run_another_in_an_overload():
