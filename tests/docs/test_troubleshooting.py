@@ -1,6 +1,7 @@
 """The commands print each message that troubleshooting.md quotes, in the case that it describes."""
 
 import re
+import socket
 from itertools import chain
 from pathlib import Path
 
@@ -16,6 +17,8 @@ PAGE = Path(__file__).parents[2] / "docs/operate/troubleshooting.md"
 
 
 def connecting_and_starting(command, cluster, folder):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        yield command("status", f"--endpoints=127.0.0.1:{silent.getsockname()[1]}", "--timeout=3")
     gateway = cluster.start_redis(0).removeprefix("redis://")
     port = gateway.rpartition(":")[2]
     yield (refused := command("get", "a", "--endpoints", gateway, "--timeout=3"))
