@@ -8,8 +8,6 @@ from random import Random
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.chaos.compose import compose_target
-from kvstore.proof.chaos.compose.compose_target import ComposeTarget
 from kvstore.proof.chaos.faults import parse_fault_kinds, select_fault_kinds
 from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosRound
 from kvstore.proof.chaos.faults.machines import MovedClocks, draw_clock_move
@@ -89,21 +87,6 @@ def test_the_clock_fault_is_refused_for_a_running_cluster() -> None:
     target = RunningTarget("127.0.0.1:1", owned=True, data_dir=None)
     with pytest.raises(
         ConfigurationError, match=r"clock cannot be injected here: .* clocks or data"
-    ):
-        select_fault_kinds(target, [MovedClocks])
-
-
-def test_the_clock_fault_is_refused_for_containers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    file = tmp_path / "docker-compose.yml"
-    file.touch()
-    monkeypatch.setattr(compose_target, "_compose_command", lambda: ["docker", "compose"])
-    monkeypatch.setattr(compose_target, "run_command", lambda *_, **__: "")
-    target = ComposeTarget(file, 1)
-    assert MovedClocks not in select_fault_kinds(target, None)
-    with pytest.raises(
-        ConfigurationError, match="clock cannot be injected here: containers can be"
     ):
         select_fault_kinds(target, [MovedClocks])
 

@@ -11,6 +11,8 @@ import pytest
 from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos.compose import removal
 from kvstore.proof.chaos.compose.compose_target import ComposeTarget
+from kvstore.proof.chaos.faults import select_fault_kinds
+from kvstore.proof.chaos.faults.machines import MovedClocks
 
 ADDRESS = "127.0.0.1:1"
 NODE = {
@@ -64,6 +66,15 @@ def test_only_the_number_of_nodes_in_the_file_is_accepted(docker):
     assert ComposeTarget(docker.file, 1, nodes=1).nodes == ("n1",)
     with pytest.raises(ConfigurationError, match=r"--nodes is 3, but .* has 1: leave --nodes"):
         ComposeTarget(docker.file, 1, nodes=3)
+
+
+def test_the_clock_fault_is_refused_for_containers(docker):
+    target = ComposeTarget(docker.file, 1)
+    assert MovedClocks not in select_fault_kinds(target, None)
+    with pytest.raises(
+        ConfigurationError, match="clock cannot be injected here: containers can be"
+    ):
+        select_fault_kinds(target, [MovedClocks])
 
 
 def test_the_file_is_read_with_a_subnet_that_is_not_in_use(monkeypatch, docker, tmp_path):
