@@ -23,6 +23,7 @@ jobs:
           - chaos-proxies
           - chaos-redis
           - chaos-docker
+          - chaos-compose
           - chaos-zones
           - chaos-network
           - chaos-slow-nodes
