@@ -14,10 +14,14 @@ _LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")
 _FILE = re.compile(r"`((?:benchmarks|cluster|examples|kvstore|proto|tests|tools)/[\w./-]+)`")
 
 
-def _anchors(page: Path) -> set[str]:
+def anchor_of(heading: str) -> str:
+    return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+
+
+def anchors_of(page: Path) -> set[str]:
     """Returns the anchors that GitHub generates from the page's headings."""
     headings = re.findall(r"^#+ (.+)$", _FENCED.sub("", page.read_text()), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return {anchor_of(heading) for heading in headings}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -26,7 +30,7 @@ def test_the_links_of_a_page_resolve(page: Path) -> None:
         target = (page.parent / file).resolve() if file else page
         assert target.exists(), f"{page.name} links to {file}"
         if anchor:
-            assert anchor in _anchors(target), f"{page.name} links to {file}#{anchor}"
+            assert anchor in anchors_of(target), f"{page.name} links to {file}#{anchor}"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
