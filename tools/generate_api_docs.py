@@ -43,7 +43,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     (
         "Consistency",
         "Consistency levels of reads, and receipts that show who served a read"
-        " ([more](../use/consistency.md)). A `Level` is what the `consistency` argument takes:"
+        " ([more](../use/guarantees.md#reads)). A `Level` is what the `consistency` argument takes:"
         ' "linearizable", "session", or an object of the classes Consistency, Stale or Seen below.',
         ("Consistency", "Stale", "Seen", "Answer", "Receipt"),
     ),

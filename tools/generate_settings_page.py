@@ -30,7 +30,7 @@ _LINKS: Final = {
     "--rejoin": {"lost data": "#a-node-that-lost-its-data"},
     "--auto-join": {"as needed": "#one-command-for-every-node"},
     "--auth": {"roles": "security.md#users-and-roles", "inherited": "security.md#a-forgotten-flag"},
-    "--lease-reads": {"leader lease": "../use/consistency.md#lease-reads"},
+    "--lease-reads": {"leader lease": "../use/guarantees.md#lease-reads"},
     "--replace-after": {"is replaced": "operating.md#replace"},
     "--memory-bytes": {"caches and buffers": "sizing.md#memory"},
     "--commit-log-lagging-segments": {"more may stay": "operating.md#copying-large-partitions"},

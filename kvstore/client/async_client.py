@@ -75,7 +75,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
     is the default timeout of every call.
 
     If a response is lost, the client retries the write until the deadline, and the cluster applies
-    it only once (docs/use/exactly-once.md).
+    it only once (docs/use/guarantees.md).
 
     Every call may raise InvalidArgument, Unavailable (or its subclass DeadlineExceeded),
     ResourceExhausted and ClientClosed. These errors mean that nothing was applied. Writes may also
@@ -83,7 +83,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
     applied. The outcome is also unknown if a task is cancelled during a write.
 
     `near_cache_bytes` enables a client-side cache of about that size. Session reads and stale reads
-    of cached keys then need no request to a node (docs/use/consistency.md).
+    of cached keys then need no request to a node (docs/use/guarantees.md).
 
     `tls` gives the certificate files for encrypted connections: `Tls(ca="certs/ca.pem")`. Without
     it, nothing is encrypted (docs/operate/security.md).

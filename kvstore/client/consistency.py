@@ -1,4 +1,4 @@
-"""Consistency levels of reads (docs/use/consistency.md), and receipts.
+"""Consistency levels of reads (docs/use/guarantees.md), and receipts.
 
 A *receipt* says which node served a request, and from which state. A caller that wants receipts
 passes a list. The call returns its usual result, and appends one receipt for each request to a

@@ -1,4 +1,4 @@
-"""The state machine's half of exactly-once writes, as it is promised (docs/use/exactly-once.md)."""
+"""The state machine's half of exactly-once writes, as it is promised (docs/use/guarantees.md)."""
 
 from __future__ import annotations
 

@@ -54,7 +54,7 @@ def test_a_blocking_class_names_the_members_that_it_lacks() -> None:
 
 def test_a_page_that_a_docstring_names_is_linked() -> None:
     page = render()
-    assert "([Exactly-once writes](../use/exactly-once.md))" in page
+    assert "([Guarantees](../use/guarantees.md))" in page
     assert "docs/" not in page
 
 

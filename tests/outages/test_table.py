@@ -1,4 +1,4 @@
-"""Real clients sit through outages of real nodes, and see what docs/use/outages.md says."""
+"""Real clients sit through outages of real nodes, and see what docs/use/guarantees.md says."""
 
 from __future__ import annotations
 
@@ -50,7 +50,8 @@ IN_TRANSIT_S = 4
 
 def manual() -> dict[str, dict[str, str]]:
     """Returns the manual's table, by client and outage."""
-    lines = (ROOT / "docs/use/outages.md").read_text().splitlines()
+    page = (ROOT / "docs/use/guarantees.md").read_text()
+    lines = page.partition("\n## Outages\n")[2].splitlines()
     head, _, *rows = [line[2:-2].split(" | ") for line in lines if line.startswith("|")]
     return {row[0]: dict(zip(head[1:], row[1:], strict=True)) for row in rows}
 

@@ -5,7 +5,7 @@ This module needs none of them. Like the client, it gets the cluster map from a 
 operation to the partition's leader. It handles only the common case; otherwise it raises
 `NeedsFullClient`, and the client takes over.
 
-A write has a request id (docs/use/exactly-once.md). If no response comes, the client retries with
+A write has a request id (docs/use/guarantees.md). If no response comes, the client retries with
 the same id, so that the write takes effect once.
 """
 

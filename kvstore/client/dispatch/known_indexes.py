@@ -1,7 +1,7 @@
 """Keeps a recent log index of each partition, so that a write survives the eviction of its session.
 
 A partition refuses a command of an unknown session, unless the command names an index after the
-last write of every evicted session (docs/use/exactly-once.md). If a failover hides that refusal,
+last write of every evicted session (docs/use/guarantees.md). If a failover hides that refusal,
 the client cannot retry. So the first attempt must already name a recent index.
 
 Indexes come with every response, and with the cluster map, which an idle client refreshes now and

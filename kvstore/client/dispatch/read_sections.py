@@ -1,4 +1,4 @@
-"""Batches of reads and scans, one class per consistency level (docs/use/consistency.md).
+"""Batches of reads and scans, one class per consistency level (docs/use/guarantees.md).
 
 Because the levels are kept apart, plain reads pay for no other level, and one caller's choice never
 slows down callers at another level.

@@ -85,7 +85,7 @@ class LeadershipResponse:
 # Read indexes bound the staleness of a follower. The follower notes the time of its request on its
 # own clock. After receiving the request, the leader confirms its leadership and responds with an
 # index that covers everything committed by then. Once the follower has applied that index, it has
-# everything that was committed before it asked (docs/use/consistency.md).
+# everything that was committed before it asked (docs/use/guarantees.md).
 
 
 @dataclass(slots=True)

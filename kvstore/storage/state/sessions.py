@@ -6,7 +6,7 @@ value    u64 index | u64 lowest | result                                        
 ```
 
 A session consists of all stored results of one client (Raft dissertation, 6.3;
-docs/use/exactly-once.md). Each result is kept until the client says that it will not retry that
+docs/use/guarantees.md). Each result is kept until the client says that it will not retry that
 command. When there are too many sessions, the least recently written one is evicted. Eviction
 depends only on the log and the stored state, so a restarted replica evicts the same sessions.
 
