@@ -1,1 +1,1 @@
-"""Reproducible benchmarks; see docs/operate/benchmarks.md."""
+"""Reproducible benchmarks; see benchmarks/README.md."""

@@ -24,7 +24,7 @@ release = _PROJECT["version"]
 
 extensions = ["myst_parser"]
 root_doc = "README"
-include_patterns = ["*.md", "docs/**.md", "benchmarks/results/*.md", "examples/*/README.md"]
+include_patterns = ["*.md", "docs/**.md", "benchmarks/**.md", "examples/*/README.md"]
 exclude_patterns = [".*", "build", "dist"]
 myst_heading_anchors = 6  # the anchors that GitHub gives to headings
 highlight_language = "none"

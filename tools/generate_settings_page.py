@@ -1,54 +1,92 @@
-"""Generates the settings tables in docs/operate/running-nodes.md, or verifies them with --check."""
+"""Generates the tables in docs/reference/settings.md, or verifies them with --check."""
 
 from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from kvstore.cli.process.serve import SettingOption, setting_options
+from kvstore.node.settings.memory import MemoryPlan, memory_plan
+from kvstore.node.settings.settings import NodeSettings
 
-TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "operate" / "running-nodes.md"
+TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "settings.md"
 BEGIN: Final = "<!-- written by tools/generate_settings_page.py -->\n"
 END: Final = "\n<!-- end -->\n"
-_HEADING: Final = "\n**{}**\n\n| flag | default | meaning |\n| --- | --- | --- |\n"
+_HEADING: Final = "\n## {}\n\n| flag | default | meaning |\n| --- | --- | --- |\n"
 _TOPICS: Final = {
     "--node-id": "Identity and addresses",
-    "--tls-cert": "[Security](security.md)",
+    "--tls-cert": "Security",
     "--partitions": "The cluster",
     "--tick-ms": "Timing",
-    "--memory-bytes": "Memory and disk",
+    "--memory-bytes": "Storage",
     "--history-s": "Watch history",
     "--pending-bytes-max": "Limits on work in progress",
     "--metrics-listen": "Log and monitoring",
 }
 """The first flag of each table, and the table's heading."""
 _LINKS: Final = {
-    "--join": {"Join": "operating.md#grow"},
-    "--zone": {"failure domain": "operating.md#zones-and-weights"},
-    "--rejoin": {"lost data": "#a-node-that-lost-its-data"},
-    "--auto-join": {"as needed": "#one-command-for-every-node"},
-    "--auth": {"roles": "security.md#users-and-roles", "inherited": "security.md#a-forgotten-flag"},
+    "--join": {"Join": "../operate/operating.md#grow"},
+    "--zone": {"failure domain": "../operate/operating.md#zones-and-weights"},
+    "--rejoin": {"lost data": "../operate/running-nodes.md#a-node-that-lost-its-data"},
+    "--auto-join": {"as needed": "../operate/running-nodes.md#one-command-for-every-node"},
+    "--auth": {
+        "roles": "../operate/security.md#users-and-roles",
+        "inherited": "../operate/security.md#a-forgotten-flag",
+    },
     "--lease-reads": {"leader lease": "../use/guarantees.md#lease-reads"},
-    "--replace-after": {"is replaced": "operating.md#replace"},
-    "--memory-bytes": {"caches and buffers": "sizing.md#memory"},
-    "--commit-log-lagging-segments": {"more may stay": "operating.md#copying-large-partitions"},
-    "--rebuilds-max": {"damaged data": "#damaged-data"},
-    "--metrics-listen": {"metrics": "metrics.md"},
-    "--traces": {"traces": "traces.md"},
+    "--replace-after": {"is replaced": "../operate/operating.md#replace"},
+    "--memory-bytes": {"caches and buffers": "#memory"},
+    "--commit-log-lagging-segments": {
+        "more may stay": "../operate/operating.md#copying-large-partitions"
+    },
+    "--rebuilds-max": {"damaged data": "../operate/running-nodes.md#damaged-data"},
+    "--metrics-listen": {"metrics": "../operate/metrics.md"},
+    "--traces": {"traces": "../operate/traces.md"},
 }
 """For each flag, the phrases of its description that become links."""
+_BUDGETS: Final = (256 << 20, 512 << 20, 1 << 30, 4 << 30)
+_BUFFERS: Final[dict[str, Callable[[MemoryPlan], int]]] = {
+    "block cache, with index and filter blocks": lambda plan: plan.block_cache_bytes,
+    "memtables": lambda plan: plan.memtables_bytes,
+    "cached record headers": lambda plan: plan.header_cache_bytes,
+    "pending writes, unless `--pending-bytes-max` is given": lambda plan: plan.pending_bytes,
+    "large requests in progress": lambda plan: plan.requests_bytes,
+    "large responses that the client library has not read": lambda plan: plan.responses_bytes,
+    "large responses that other gRPC callers have not read": lambda plan: plan.responses_bytes // 2,
+    "large messages of `Watch` streams, until read": lambda plan: plan.responses_bytes // 2,
+    "read-ahead of `Watch` streams, beyond 16 KiB each": lambda plan: plan.read_ahead_bytes,
+    "recent changes, for waiting watches": lambda plan: plan.feeds_bytes,
+    "unsent messages to all peers": lambda plan: plan.peers_bytes,
+    "cached log entries, per partition": lambda plan: plan.log_cache_bytes,
+    "log entries that wait for a slow disk or CPU": lambda plan: plan.logs_bytes,
+}
 
 
 def render() -> str:
-    """Returns a table of settings for each topic."""
+    """Returns a table of settings for each topic, and the table of the memory budget."""
     parts = []
     for option in setting_options():
         if option.flag in _TOPICS:
             parts.append(_HEADING.format(_TOPICS[option.flag]))
         parts.append(_row(option))
-    return "".join(parts)
+    return "".join(parts) + _memory_table()
+
+
+def _memory_table() -> str:
+    plans = [memory_plan(NodeSettings.model_construct(memory_bytes=each)) for each in _BUDGETS]
+    rows = [
+        ["`--memory-bytes`", *map(_size, _BUDGETS)],
+        ["---"] * (1 + len(plans)),
+        *([name, *(_size(size(plan)) for plan in plans)] for name, size in _BUFFERS.items()),
+    ]
+    return "\n## Memory\n\n" + "".join(f"| {' | '.join(row)} |\n" for row in rows)
+
+
+def _size(size_bytes: int) -> str:
+    return f"{size_bytes >> 20:,} MiB" if size_bytes >> 20 else f"{size_bytes >> 10} KiB"
 
 
 def _row(option: SettingOption) -> str:

@@ -1,1 +1,1 @@
-"""Runs the same workloads on kvstore and etcd in turn; see docs/operate/benchmarks.md."""
+"""Runs the same workloads on kvstore and etcd in turn; see benchmarks/README.md."""

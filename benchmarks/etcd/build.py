@@ -52,7 +52,7 @@ def build(folder: Path = Path(__file__).parent) -> Path:
 
 def require_recent_etcd() -> str:
     """Returns the version of the etcd server. Raises SystemExit unless it is 3.5 or later."""
-    advice = "put etcd 3.5 or later on the PATH (docs/operate/benchmarks.md, Compared with etcd)"
+    advice = "put etcd 3.5 or later on the PATH (benchmarks/README.md, Compared with etcd)"
     if shutil.which("etcd") is None:
         raise SystemExit(f"etcd is missing: {advice}")
     version = etcd_version()

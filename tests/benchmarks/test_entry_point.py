@@ -11,7 +11,7 @@ from benchmarks.__main__ import BENCHMARKS, main
 from benchmarks.support import conditions, report
 from kvstore.proof.bench.outcome import LoadResult
 
-DOCS = Path(__file__).parents[2] / "docs"
+ROOT = Path(__file__).parents[2]
 
 
 def help_of(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> str:
@@ -30,7 +30,8 @@ def test_a_benchmark_is_listed_and_has_its_own_help(
 
 
 def test_the_docs_name_exactly_the_benchmarks_that_exist() -> None:
-    text = "".join(page.read_text(encoding="utf-8") for page in DOCS.rglob("*.md"))
+    pages = [ROOT / "benchmarks" / "README.md", *(ROOT / "docs").rglob("*.md")]
+    text = "".join(page.read_text(encoding="utf-8") for page in pages)
     named = re.findall(r"(?:python -m benchmarks |make bench-|make (?=soak))([a-z][a-z-]*)", text)
     assert set(named) == set(BENCHMARKS)
 

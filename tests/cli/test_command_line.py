@@ -234,6 +234,7 @@ COMMAND_PAGES = (
     "use/redis.md",
     "use/http.md",
     "operate/running-nodes.md",
+    "reference/settings.md",
     "reference/proving.md",
 )
 
