@@ -37,7 +37,7 @@ leads (role/read_service.py, reads.py), unless it has a lease (lease.py).
 Imports go one way:
 
 ```
-core → accessors → status, transitions → voter, follower, candidate, leader → state
+core → status, transitions → voter, follower, candidate, leader → state
 leader → replication, membership, transfer, read_service → progress, state
 read_service → reads;  candidate, leader, membership, read_service → quorum
 state → log → storage, configurations;  state, config, read_service → lease
