@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
+import os
 import subprocess
 import sys
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -90,3 +92,28 @@ class Hosts(HostNetwork):
         """Runs a program on `host` to its end, and returns its exit code and output."""
         words = [*self[host].command_prefix, *map(str, command)]
         return subprocess.run(words, capture_output=True, text=True, timeout=timeout_s, check=False)
+
+
+@contextmanager
+def entered(host: Host) -> Iterator[None]:
+    """Within the block, the calling thread opens its sockets on `host`.
+
+    Those sockets, and the threads that it starts meanwhile, stay on the host afterwards.
+    """
+    if host.namespace is None:
+        yield
+        return
+    with (
+        Path("/proc/thread-self/ns/net").open() as home,
+        Path("/run/netns", host.namespace).open() as own,
+    ):
+        _set_namespace(own.fileno())
+        try:
+            yield
+        finally:
+            _set_namespace(home.fileno())
+
+
+def _set_namespace(descriptor: int) -> None:
+    if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0) != 0:
+        raise OSError(f"cannot enter a namespace: {os.strerror(ctypes.get_errno())}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -16,9 +15,9 @@ import pytest
 from kvstore import Client
 from kvstore.proof.chaos import commands
 from kvstore.proof.chaos.hosts.filters import CUT, black_hole, loss
-from kvstore.proof.chaos.hosts.host import ETC_FOLDER, Host
+from kvstore.proof.chaos.hosts.host import Host
 from kvstore.proof.chaos.mesh import CLIENTS, both_ways
-from tests.network.hosts import Hosts, skip_without_hosts
+from tests.network.hosts import Hosts, entered, skip_without_hosts
 
 pytestmark = pytest.mark.process
 
@@ -26,9 +25,9 @@ pytestmark = pytest.mark.process
 @contextmanager
 def connected(one: Host, other: Host) -> Iterator[tuple[socket.socket, socket.socket]]:
     """Yields both ends of a TCP connection."""
-    with other.entered():
+    with entered(other):
         listener = socket.create_server((other.address, 0))
-    with listener, one.entered():
+    with listener, entered(one):
         near = socket.create_connection(listener.getsockname(), timeout=30)
         far = listener.accept()[0]
     with near, far:
@@ -53,9 +52,9 @@ def round_trip_s(one: Host, other: Host) -> float:
 
 
 def datagrams_delivered(sender: Host, receiver: Host, count: int) -> int:
-    with receiver.entered():
+    with entered(receiver):
         inbox = socket.socket(type=socket.SOCK_DGRAM)
-    with sender.entered():
+    with entered(sender):
         outbox = socket.socket(type=socket.SOCK_DGRAM)
     delivered = 0
     with inbox, outbox:
@@ -155,23 +154,13 @@ def test_a_host_vanishes_in_silence_and_returns_without_its_connections(hosts: H
     assert round_trip_s(hosts[CLIENTS], a) < 1
 
 
-def test_a_running_program_sees_changes_to_its_hosts_file(hosts: Hosts) -> None:
-    a = hosts.add_host("a")
-    a.write_etc("hosts", "127.0.0.5 db\n")
-    script = "cat /etc/hosts; read line; cat /etc/hosts"
-    program = hosts.start("a", "sh", "-c", script, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    assert program.stdout.readline() == "127.0.0.5 db\n"
-    a.write_etc("hosts", "127.0.0.6 db\n")
-    assert program.communicate("\n")[0] == "127.0.0.6 db\n"
-
-
 def test_a_network_leaves_nothing_behind(tmp_path: Path) -> None:
     skip_without_hosts()
     with Hosts(tmp_path, zones=("a", "b"), round_trip_s=0.01) as hosts:
         hosts.add_host("a").delay(0.01)
-        hosts.add_host("b", "b").write_etc("hosts", "")
+        hosts.add_host("b", "b")
         hosts.vanish("b")
-    names = [*commands.namespaces(), *commands.links(), *os.listdir(ETC_FOLDER)]
+    names = [*commands.namespaces(), *commands.links()]
     assert [name for name in names if name.split("-")[1:2] == [str(os.getpid())]] == []
 
 

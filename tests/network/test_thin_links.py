@@ -22,7 +22,7 @@ import pytest
 from kvstore import Client, KVStoreError
 from kvstore.proof.chaos.hosts.filters import loss
 from kvstore.proof.chaos.hosts.host import Host
-from tests.network.hosts import KVSTORE, Hosts
+from tests.network.hosts import KVSTORE, Hosts, entered
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
@@ -161,7 +161,7 @@ def replace_prefix(job: Job) -> None:
 
 def read(job: Job) -> None:
     job.kv.put_many(job.items)
-    with job.app.entered():
+    with entered(job.app):
         kv = Client(job.cluster.endpoints, timeout_s=ENOUGH_S)
         kv.get("connect")
     with kv, job.measured([job.app]):
@@ -170,7 +170,7 @@ def read(job: Job) -> None:
 
 def scan(job: Job) -> None:
     job.kv.put_many(job.items)
-    with job.app.entered():
+    with entered(job.app):
         kv = Client(job.cluster.endpoints)
         kv.get("connect")
     with kv, job.measured([job.app]):

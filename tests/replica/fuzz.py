@@ -154,7 +154,10 @@ class Fuzzer:
     def _deliver(self, group: GroupId, chunk: SnapshotChunk) -> None:
         self._receiver.on_chunk(group, chunk)
         assert len(self._receiver.streams) <= STREAMS_MAX
-        assert self._receiver.buffered_bytes <= RECORD_BYTES_MAX + CHUNK_BYTES_MAX
+        buffered_bytes = sum(
+            len(each.writer.unfinished) for each in self._receiver.streams.values()
+        )
+        assert buffered_bytes <= RECORD_BYTES_MAX + CHUNK_BYTES_MAX
         replica = self._replicas.get(group)
         if replica is None:
             return

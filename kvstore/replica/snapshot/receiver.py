@@ -72,11 +72,6 @@ class SnapshotReceiver(HostPart):
         self._ticks = 0
         self._is_flushing = False
 
-    @property
-    def buffered_bytes(self) -> int:
-        """The bytes buffered for incomplete records."""
-        return sum(len(stream.writer.unfinished) for stream in self.streams.values())
-
     def on_chunk(self, group: GroupId, chunk: SnapshotChunk) -> None:
         """Writes `chunk` if it is next in sequence, and replies with the next expected number."""
         stream = self.streams.get(group)

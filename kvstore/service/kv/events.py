@@ -123,7 +123,7 @@ class EventCalls:
 
 
 def _require_history(this_node: NodeContext) -> None:
-    """Raises Refusal if the cluster keeps no history to watch."""
+    """Raises CallRefused if the cluster keeps no history to watch."""
     if not this_node.host.keeps_history:
         reason = "the nodes keep no changes: start them with a history-s other than 0"
     elif this_node.partitions and this_node.cluster_level < levels.ELASTIC:

@@ -76,7 +76,7 @@ class PeerService:
         self, message: pb.Round, before: tuple[ReplicaId, PeerHandshake] | None
     ) -> tuple[ReplicaId, PeerHandshake]:
         """Checks the handshake in `message`, and returns the sender and its handshake. `before` is
-        the stream's previous result, if any. Raises Refusal if the handshake is rejected."""
+        the stream's previous result, if any. Raises CallRefused if the handshake is rejected."""
         sender, handshake = ReplicaId(message.sender_replica_id), decode_handshake(message)
         rejection = self._handshakes.check_peer(
             sender, ReplicaId(message.receiver_replica_id), handshake

@@ -297,10 +297,6 @@ class PeerTransport:
         while sum([each.bytes for each in queues]) > self._memory_bytes:
             max(queues, key=lambda each: each.bytes).clear()
 
-    def queued_bytes(self, to: ReplicaId) -> int:
-        """Returns roughly how many bytes are queued for a peer."""
-        return self._streams[to].queue.bytes
-
     async def close(self) -> None:
         """Ends all streams."""
         await asyncio.gather(*(stream.close() for stream in self._streams.values()), *self._closing)

@@ -203,7 +203,7 @@ def _status_of(problem: KVStoreError) -> tuple[Code, Metadata]:
 
 
 def require_cluster(own: str, requested: str) -> None:
-    """Raises Refusal if a call is meant for a different cluster.
+    """Raises CallRefused if a call is meant for a different cluster.
 
     `requested` is the cluster id in the call, and `own` is this node's cluster id. An empty
     `requested` matches any cluster.

@@ -260,6 +260,10 @@ def append_of(size: int) -> GroupMessage:
     return GroupId(1), AppendRequest(ME, PEER, Term(1), Index(0), Term(1), Index(0), (entry,))
 
 
+def queued_bytes(transport: PeerTransport, *peers: ReplicaId) -> int:
+    return sum(transport._streams[peer].queue.bytes for peer in peers)
+
+
 def transport_within(memory_bytes: int) -> PeerTransport:
     return PeerTransport(
         ME, lambda _to: HANDSHAKE, lambda _reason: None, Random(1), memory_bytes=memory_bytes
@@ -274,8 +278,8 @@ async def test_the_queues_of_all_peers_share_one_limit_and_the_longest_is_droppe
     transport.send(PEER, [numbered(1)])
     for peer in behind * 100:
         transport.send(peer, [append_of(1000)])
-        assert sum(map(transport.queued_bytes, behind)) <= 100_000
-    assert transport.queued_bytes(PEER) > 0
+        assert queued_bytes(transport, *behind) <= 100_000
+    assert queued_bytes(transport, PEER) > 0
     await transport.close()
 
 
@@ -294,7 +298,7 @@ async def test_stopped_peers_hold_bounded_memory_and_do_not_block_the_largest_en
     for peer in peers * 5:  # the event loop does not run, so no peer reads
         transport.send(peer, [append_of(100_000)] * 100)
         unsent = sum(socket.get_write_buffer_size() for socket in sockets)
-        assert unsent + sum(map(transport.queued_bytes, peers)) <= limit + len(peers) * (1 << 20)
+        assert unsent + queued_bytes(transport, *peers) <= limit + len(peers) * (1 << 20)
     largest = append_of(Limits(VALUE_BYTES_MAX_CEILING).batch_bytes_max)
     transport.send(PEER, [largest])
     await until(lambda: receiver.messages)

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import ctypes
 import json
-import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from ipaddress import IPv4Interface
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvstore.errors import Unavailable
@@ -16,8 +11,6 @@ from kvstore.local import Place
 from kvstore.proof.chaos import commands
 from kvstore.proof.chaos.hosts.delay_line import DelayLine
 
-ETC_FOLDER: Final = Path("/etc/netns")
-"""`ip netns exec NAME` mounts the files of this folder's subfolder NAME over those in /etc."""
 _QUEUE_MS: Final = 50
 """How long a packet may wait for a thin link before it is dropped."""
 
@@ -134,40 +127,5 @@ class Host:
         port = json.loads(shown)[0]["stats64"]
         return Traffic(received=port["tx"]["bytes"], sent=port["rx"]["bytes"])
 
-    def write_etc(self, name: str, text: str) -> None:
-        """Gives the host its own file in /etc, such as "hosts" or "resolv.conf".
-
-        A program sees the file, and later changes to it, if it starts after the first call.
-        """
-        if self.namespace is None:
-            raise Unavailable("the files of the machine that runs the network are never changed")
-        folder = ETC_FOLDER / self.namespace
-        folder.mkdir(parents=True, exist_ok=True)
-        (folder / name).write_text(text)
-
-    @contextmanager
-    def entered(self) -> Iterator[None]:
-        """Within the block, the calling thread opens its sockets on this host.
-
-        Those sockets, and the threads that it starts meanwhile, stay on the host afterwards.
-        """
-        if self.namespace is None:
-            yield
-            return
-        with (
-            Path("/proc/thread-self/ns/net").open() as home,
-            Path("/run/netns", self.namespace).open() as own,
-        ):
-            _set_namespace(own.fileno())
-            try:
-                yield
-            finally:
-                _set_namespace(home.fileno())
-
     def _plug_into(self, bridge: str) -> None:
         commands.run_ip(self._switches, f"link set {self._port} master {bridge} up")
-
-
-def _set_namespace(descriptor: int) -> None:
-    if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0) != 0:
-        raise Unavailable(f"cannot enter a namespace: {os.strerror(ctypes.get_errno())}")

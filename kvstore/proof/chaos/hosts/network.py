@@ -26,7 +26,7 @@ from kvstore.proof.chaos import commands
 from kvstore.proof.chaos.hosts import names
 from kvstore.proof.chaos.hosts.delay_line import DelayLine
 from kvstore.proof.chaos.hosts.filters import PacketFilter, filtering_host, ruleset
-from kvstore.proof.chaos.hosts.host import ETC_FOLDER, Host
+from kvstore.proof.chaos.hosts.host import Host
 from kvstore.proof.chaos.mesh import CLIENTS, SenderReceiver, both_ways
 
 _CORE: Final = "core"
@@ -217,8 +217,7 @@ def _remove_all(found: Sequence[names.RunLeftovers]) -> None:
                 commands.run(command)
             except Unavailable as problem:
                 first = first or problem
-        for parent in (ETC_FOLDER, Path(gettempdir())):  # of hosts, and of delay lines
-            for folder in parent.glob(names.namespace_name(each.pid, "*")):
-                shutil.rmtree(folder, ignore_errors=True)
+        for folder in Path(gettempdir()).glob(names.namespace_name(each.pid, "*")):  # delay lines
+            shutil.rmtree(folder, ignore_errors=True)
     if first is not None:
         raise first
