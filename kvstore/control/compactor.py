@@ -207,7 +207,7 @@ class Compactor:
             # On a full disk a flush fails, and the engine then refuses writes until space is freed.
             return
         self._waited_ticks += 1
-        applied = self._host.applies.entries_applied
+        applied = self._host.parts.applies.entries_applied
         self._idle_ticks = self._idle_ticks + 1 if applied == self._entries_seen else 0
         self._entries_seen = applied
         active = self._log.active_segment
@@ -262,7 +262,7 @@ class Compactor:
             if through > log.bounds.index:
                 log.compact(through)
                 bounds.append((group, log.bounds))
-        pipeline = self._host.pipeline
+        pipeline = self._host.parts.pipeline
         pipeline.add_bounds(bounds, self._release)
         pipeline.flush()
 
@@ -272,7 +272,7 @@ class Compactor:
         `durable` is the index up to which the replica's state is flushed. Also speeds up any
         snapshot transfer that prevents too much of the log from being compacted.
         """
-        policy, active, sender = self._policy, self._last_active, self._host.sender
+        policy, active, sender = self._policy, self._last_active, self._host.parts.sender
         group, log, peers = replica.group, replica.log, replica.core.status().peers
         before_kept = log.last_index_before(policy.lowest_kept(active))
         if all(peer.match >= before_kept for peer in peers):
@@ -292,7 +292,7 @@ class Compactor:
         persisted."""
         if self._host.is_stopped:
             return
-        if self._host.installer.installing:
+        if self._host.parts.installer.installing:
             # The logs of those groups are empty in memory, but not yet on disk.
             self._is_busy = False
             return

@@ -101,8 +101,8 @@ class DiskGuard:
         host = self._host
         if host.is_stopped:
             return
-        self._watch.tick(host.pipeline.write_in_flight)
-        is_stall = host.applies.is_stalled and not host.pipeline.is_refused
+        self._watch.tick(host.parts.pipeline.write_in_flight)
+        is_stall = host.parts.applies.is_stalled and not host.parts.pipeline.is_refused
         host.space.record_refusal(self._refused_by(), self._log.shortage, is_stall=is_stall)
         if host.ticks % _MEASURE_TICKS == 0 and not self._is_measuring:
             self._is_measuring = True
@@ -113,9 +113,13 @@ class DiskGuard:
             self._expedite_compaction()
 
     def _refused_by(self) -> str | None:
-        if self._host.pipeline.is_refused:
+        if self._host.parts.pipeline.is_refused:
             return "the commit log"
-        return "the engine" if self._host.applies.refused_ticks >= _ENGINE_REFUSED_TICKS else None
+        return (
+            "the engine"
+            if self._host.parts.applies.refused_ticks >= _ENGINE_REFUSED_TICKS
+            else None
+        )
 
     def _on_measured(self, outcome: DiskMeasurement | BaseException) -> None:
         self._is_measuring = False

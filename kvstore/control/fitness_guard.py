@@ -161,7 +161,7 @@ class FitnessGuard:
             self._hand_over()
 
     def _time_syncs(self) -> None:
-        pipeline = self._host.pipeline
+        pipeline = self._host.parts.pipeline
         is_writing = pipeline.write_in_flight is not None
         self._syncs.tick(pipeline.writes_ended, self._disk.bytes_written, is_writing=is_writing)
         self._host.links.sync_s = self._syncs.sync_s
@@ -173,7 +173,7 @@ class FitnessGuard:
         extra_wait_s = max(0.0, self._cpu.wait_s - usual_lag_s)
         self._syncs.review({peer: each.sync_s for peer, each in probes.items()}, extra_wait_s)
         if self._syncs.is_slow and host.space.space is Space.ENOUGH:
-            host.pipeline.test_disk()
+            host.parts.pipeline.test_disk()
 
     def _review_links(self) -> None:
         host, meter, now_s = self._host, self._host.links, self._host.monotonic_s()

@@ -108,14 +108,14 @@ class IntentResolver:
         """Held while a piece of a large transaction is being applied."""
         self._first_seen_at: dict[GroupId, dict[bytes, int]] = {}
         """The tick at which each stored transaction status was first seen, by group and id."""
-        host.intent_reads.check_status = self.start_status_check
+        host.parts.intent_reads.check_status = self.start_status_check
 
     async def close(self) -> None:
         """Cancels all running checks and cleanups of transaction statuses.
 
         Afterwards, a read that finds a locked key no longer starts a status check.
         """
-        self._host.intent_reads.check_status = None
+        self._host.parts.intent_reads.check_status = None
         tasks = [*self._status_checks.values(), *self._forgetting.values()]
         for task in tasks:
             task.cancel()
@@ -195,7 +195,7 @@ class IntentResolver:
     async def _run_status_checks(self, replica: Replica, intent: Intent) -> None:
         """Checks the status of the transaction of `intent`, and serves or refuses the reads that
         wait for it. Repeats the check while further reads have arrived meanwhile."""
-        intent_reads, check_key = self._host.intent_reads, (replica.group, intent.step.id)
+        intent_reads, check_key = self._host.parts.intent_reads, (replica.group, intent.step.id)
         requests = intent_reads.take_waiting(*check_key)
         while True:
             intent = _first_intent(replica, intent.step.id) or intent
@@ -284,7 +284,7 @@ class IntentResolver:
         """
         is_applied = True
         while is_applied and _first_intent(replica, txn_id) is not None:
-            self._host.intent_reads.resume_writes(replica.group)
+            self._host.parts.intent_reads.resume_writes(replica.group)
             async with self._piece_turn:
                 is_applied = await self._resolve_first_piece(replica, txn_id, txn_status)
         return replica.core.applied if is_applied else Index(0)
@@ -306,7 +306,7 @@ class IntentResolver:
         if not index:
             return False
         request, ticks = ReadRequest(answer, 0, []), int(_REQUEST_TIMEOUT_S * 1000 / self._tick_ms)
-        self._host.cluster_snapshots.await_applied(replica, index, request, ticks)
+        self._host.parts.cluster_snapshots.await_applied(replica, index, request, ticks)
         if not await answer.is_ok:
             return False
         await asyncio.sleep(min(_PIECE_PAUSE_S_MAX, self._host.monotonic_s() - began_s))

@@ -64,7 +64,7 @@ class MoveTracker:
         if term != core.term:
             since_s = self._host.monotonic_s()
             self._led_since[replica.group] = core.term, since_s
-        return self._host.follower_reads.has_map_as_of(since_s)
+        return self._host.parts.follower_reads.has_map_as_of(since_s)
 
     def tick(self) -> None:
         """Looks for groups led here that have finished a move, and starts a leadership check for

@@ -48,7 +48,7 @@ class ReplicaGC:
         """
         self._host = host
         self._engine = engine
-        self._steps = host.installer.retries
+        self._steps = host.parts.installer.retries
         self._on_deleted = on_deleted
         self._deleting: dict[GroupId, LogStore | None] = {}
         """The groups being deleted, each with its log until the "left" record is persisted."""
@@ -73,7 +73,7 @@ class ReplicaGC:
         group = replica.group
         self._deleting[group] = replica.log
         self._host.remove_replica(replica)
-        pipeline = self._host.pipeline
+        pipeline = self._host.parts.pipeline
         left = member_epoch_records(group, MemberEpoch(replica.me, has_left=True))
         pipeline.add_records(left, partial(self.delete_data, group))
         pipeline.flush()
@@ -85,7 +85,7 @@ class ReplicaGC:
 
     def _delete(self, group: GroupId) -> None:
         is_empty = not load_position(self._engine, group).applied_index
-        if not (is_empty and self._host.receiver.partials.find(group)):
+        if not (is_empty and self._host.parts.receiver.partials.find(group)):
             delete_state(self._engine, group)
         self._steps.flush(partial(self._finish, group))
 

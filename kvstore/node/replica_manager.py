@@ -71,7 +71,7 @@ class ReplicaManager:
             if member_epoch_of(member) and logged_epoch != MemberEpoch(member):
                 # The log is ordered, so this precedes everything that the replica will write.
                 records = member_epoch_records(group, MemberEpoch(member))
-                self._host.pipeline.add_records(records, lambda: None)
+                self._host.parts.pipeline.add_records(records, lambda: None)
             self._host.add_replica(replica)
         return to_replay
 

@@ -78,7 +78,7 @@ class Services:
         backups = BackupService(this_node)
         cleanup.callback(backups.close)
         memory = memory_plan(settings)
-        host.feeds.limit_memory(memory.feeds_bytes)
+        host.parts.feeds.limit_memory(memory.feeds_bytes)
         self.kv_service: Final = KVService(
             this_node,
             user_clients.for_caller,
@@ -89,7 +89,7 @@ class Services:
         self.auth_interceptor: Final = AuthInterceptor(
             host.meta,
             dependencies.clock.monotonic_s,
-            host.follower_reads.has_map_as_of,
+            host.parts.follower_reads.has_map_as_of,
             is_on=is_auth_on,
         )
         self.copy_ages: Final = CopyAges(host, dependencies.clock.monotonic_s)

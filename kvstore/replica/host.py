@@ -59,6 +59,7 @@ from kvstore.replica.context import (
     Stores,
     has_payload,
 )
+from kvstore.replica.parts import HostParts
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import FollowerRead, ReadRequest, SnapshotRead, WriteRequest
 from kvstore.replica.rounds import Rounds
@@ -120,25 +121,11 @@ class Host:
         self._lease_us = hooks.lease_us
         shared = self._shared = self._build_context(transport, stores, hooks)
         self._scheduler, self._outbox = shared.scheduler, shared.outbox
-        rounds = Rounds(shared, random, scrub, history, hooks, self.read, self.propose)
-        self._rounds, self._proposer = rounds, rounds.proposer
-        self._gate = rounds.gate
-        # The parts that services, background jobs and metrics use.
-        self.round_times: Final = rounds.times
-        self.pipeline: Final = rounds.pipeline
-        self.applies: Final = rounds.applies
-        self.prefetcher: Final = rounds.prefetcher
-        self.range_reads: Final = rounds.range_reads
-        self.disk_waits: Final = rounds.disk_waits
-        self.intent_reads: Final = rounds.intent_reads
-        self.follower_reads: Final = rounds.follower_reads
-        self.scan_views: Final = rounds.scan_views
-        self.cluster_snapshots: Final = rounds.cluster_snapshots
-        self.feeds: Final = rounds.feeds
-        self.scrubber: Final = rounds.scrubber
-        self.sender: Final = rounds.sender
-        self.receiver: Final = rounds.receiver
-        self.installer: Final = rounds.installer
+        build = partial(HostParts, shared, random, scrub, history, hooks, self.read, self.propose)
+        self._rounds = Rounds(shared, hooks.lease_us, build)
+        self.parts: Final = self._rounds.parts
+        self._proposer, self._gate = self.parts.proposer, self.parts.gate
+        self.round_times: Final = self._rounds.times
 
     def _build_context(self, transport: Transport, stores: Stores, hooks: HostHooks) -> HostContext:
         """Builds the state and helpers that all parts of this host share."""
@@ -189,12 +176,12 @@ class Host:
         self.replicas[replica.group] = replica
         if replica.state is not None:
             replica.state.keys_per_read = self._shared.keys_per_read
-        self.scrubber.add_replica(replica)
-        self.receiver.partials.find(replica.group)
+        self.parts.scrubber.add_replica(replica)
+        self.parts.receiver.partials.find(replica.group)
         if replica.completes_installation:
             # The node crashed during a snapshot install, before the log's bounds were persisted.
-            self.pipeline.add_bounds([(replica.group, replica.log.bounds)], lambda: None)
-            self.pipeline.flush()
+            self.parts.pipeline.add_bounds([(replica.group, replica.log.bounds)], lambda: None)
+            self.parts.pipeline.flush()
         self._scheduler.mark_dirty(replica)
 
     def limit_reads(self, keys_per_read: int) -> None:
@@ -214,7 +201,7 @@ class Host:
         group = replica.group
         del self.replicas[group]
         replica.close()
-        for part in self._rounds.parts:
+        for part in self.parts.in_order:
             part.drop(group)
 
     def receive(self, sender: ReplicaId, messages: Iterable[GroupMessage]) -> None:
@@ -243,7 +230,7 @@ class Host:
                 if is_full and has_payload(message):
                     has_dropped_entries = True
                     continue
-                if self.applies.is_overloaded(replica) and has_payload(message):
+                if self.parts.applies.is_overloaded(replica) and has_payload(message):
                     continue  # the leader has not paused in time, and resends the entries
                 replica.core.step(message)
                 if replica.core.has_ready or group not in self._scheduler.awake:
@@ -255,7 +242,7 @@ class Host:
         self, sender: ReplicaId, group: GroupId, message: HostMessage
     ) -> None:
         if isinstance(message, (LeadershipRequest, LeadershipResponse)):
-            self._rounds.checks.receive(message)
+            self.parts.checks.receive(message)
             return
         if isinstance(message, LinkProbe):
             self.links.on_probe(sender, message, self.monotonic_s())
@@ -269,14 +256,14 @@ class Host:
         if replica is not None and replica.me != message.to:
             return  # addressed to an earlier or later member epoch of this node
         if isinstance(message, SnapshotChunk):
-            self.receiver.on_chunk(group, message)
+            self.parts.receiver.on_chunk(group, message)
         elif isinstance(message, SnapshotAck):
             self.links.on_snapshot_ack(sender)
-            self.sender.on_ack(group, message)
+            self.parts.sender.on_ack(group, message)
         elif isinstance(message, (ScrubHash, ScrubReply)):
-            self.scrubber.receive(group, message)
+            self.parts.scrubber.receive(group, message)
         elif isinstance(message, (ReadIndexRequest, ReadIndexResponse)):
-            self.follower_reads.receive(group, message)
+            self.parts.follower_reads.receive(group, message)
         elif isinstance(message, KeepAliveReply):
             self.contacts.remove_observer(sender)
         else:
@@ -306,7 +293,7 @@ class Host:
         Fails the snapshot transfers to it, and wakes the idle groups that it must hear from.
         """
         with self.guard:
-            self.sender.forget_peer(peer)
+            self.parts.sender.forget_peer(peer)
             self._scheduler.on_peer_connected(peer)
 
     def write(self, group: GroupId, request: WriteRequest, expires_in_ticks: int) -> None:
@@ -327,7 +314,7 @@ class Host:
     def _continue_scan(self, group: GroupId, request: ReadRequest) -> None:
         if not self.is_stopped and request.scan is not None:
             with self.guard:
-                serve = partial(self.scan_views.serve, group, request.scan)
+                serve = partial(self.parts.scan_views.serve, group, request.scan)
                 resume = partial(self._continue_scan, group, request)
                 if self._gate.read_view(request, serve, resume):
                     return
@@ -341,7 +328,7 @@ class Host:
 
     def _read_anywhere(self, group: GroupId, request: FollowerRead, expires_in_ticks: int) -> None:
         with self.guard:
-            self.follower_reads.read(group, request, expires_in_ticks)
+            self.parts.follower_reads.read(group, request, expires_in_ticks)
         if self.is_stopped:
             request.settle(STOPPED)
 
@@ -354,7 +341,7 @@ class Host:
 
     def _read_snapshot(self, group: GroupId, request: SnapshotRead) -> None:
         with self.guard:
-            serve = partial(self.cluster_snapshots.read, group, request)
+            serve = partial(self.parts.cluster_snapshots.read, group, request)
             if self._gate.read_view(request, serve, partial(self._read_snapshot, group, request)):
                 return
         if not request.is_settled:
@@ -370,8 +357,8 @@ class Host:
         self.ticks += 1
         self._lost_files_ticks = self._lost_files_ticks + 1 if self.space.has_lost_files else 0
         self.admission.tick(
-            is_disk_busy=self.prefetcher.keys_waiting > 0,
-            is_stalled=self.applies.is_stalled,
+            is_disk_busy=self.parts.prefetcher.keys_waiting > 0,
+            is_stalled=self.parts.applies.is_stalled,
             is_overloaded=self.links.overload_ms > 0,
         )
         if self.is_stopped:
@@ -386,11 +373,11 @@ class Host:
                 self._scheduler.on_peer_silent(peer, self.contacts.silent_ticks(peer))
             self._scheduler.tick(None if self._lease_us is None else self._lease_us())
             if self.ticks % self.config.heartbeat_ticks == 0:
-                self.links.paused_groups = self.applies.groups_to_pause()
+                self.links.paused_groups = self.parts.applies.groups_to_pause()
                 self._outbox.send_keep_alives(self.links, self.monotonic_s())
             if self._proposer.has_writes:
                 self._scheduler.schedule()
-            for part in self._rounds.parts:
+            for part in self.parts.in_order:
                 part.tick()
 
     # Leadership and members
@@ -476,7 +463,7 @@ class Host:
 
     def clock_ms(self, replica: Replica) -> int:
         """Returns the time by which the partition measures TTLs. `replica` must be the leader."""
-        return self._rounds.expirer.clock_ms(replica)
+        return self.parts.expirer.clock_ms(replica)
 
     def change_members(self, group: GroupId, change: MembershipChange) -> None:
         """Proposes a membership change in `group`; raises ProposalRefused if not possible now."""
@@ -509,5 +496,5 @@ class Host:
         self.guard.fail(problem)
 
     def _close(self) -> None:
-        for part in self._rounds.parts:
+        for part in self.parts.in_order:
             part.close()

@@ -9,7 +9,7 @@ class HostPart:
     """Base class for the components of the host, the object that runs all replicas of a node.
 
     A subclass overrides the lifecycle hooks that it needs. The host calls them in the order of
-    `Rounds.parts`.
+    `HostParts.in_order`.
     """
 
     def tick(self) -> None:

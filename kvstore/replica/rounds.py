@@ -15,174 +15,47 @@ amount of work, not with the number of groups. Applying and reading each have a 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from random import Random
 from typing import Final
 
-from kvstore.cluster.ids import META_GROUP, GroupId, Index
+from kvstore.cluster.ids import META_GROUP, GroupId
 from kvstore.cluster.raft.messages import Entry, Message, SnapshotRequest
-from kvstore.replica.apply_queue import ApplyQueue
-from kvstore.replica.context import HostContext, HostHooks
-from kvstore.replica.disk.prefetch import Prefetcher
-from kvstore.replica.disk.range_reads import RangeReads
-from kvstore.replica.disk.read_ahead import ReadAhead
-from kvstore.replica.disk.waits import DiskWaits
-from kvstore.replica.disk.write_gate import WriteGate
-from kvstore.replica.expiry import KeyExpirer
-from kvstore.replica.log.log_pipeline import LogPipeline, PendingReady
-from kvstore.replica.old_results import IdleResultCleaner
+from kvstore.replica.context import HostContext
+from kvstore.replica.log.log_pipeline import PendingReady
 from kvstore.replica.part import HostPart
-from kvstore.replica.proposer import Proposer
-from kvstore.replica.reads.cluster_snapshots import ClusterSnapshots
-from kvstore.replica.reads.follower_reads import FollowerReads
-from kvstore.replica.reads.intent_reads import IntentReads
-from kvstore.replica.reads.leadership_checks import LeadershipChecks
-from kvstore.replica.reads.read_gate import ReadGate
-from kvstore.replica.reads.read_index import SubmitRead
-from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX, ReadServer
-from kvstore.replica.reads.scan_views import ScanViews
-from kvstore.replica.reads.write_pauses import WritePauses
+from kvstore.replica.parts import HostParts, LoopCallbacks
 from kvstore.replica.replica import Replica
-from kvstore.replica.reservations import Reservations
-from kvstore.replica.scrub.scrubber import Scrubber, ScrubPolicy
-from kvstore.replica.snapshot.installer import SnapshotInstaller
-from kvstore.replica.snapshot.receiver import SnapshotReceiver
-from kvstore.replica.snapshot.sender import SnapshotSender
-from kvstore.replica.turn_budget import TurnBudget
-from kvstore.replica.watch.feeds import PartitionFeeds
-from kvstore.replica.watch.history import HistoryLimits, HistoryRetention
 from kvstore.system.histogram import Histogram
 
 _SERVING_S_MAX: Final = 0.02
 
 
 class Rounds(HostPart):
-    """Runs the host's main loop for all its Raft groups, and builds the parts that it drives."""
+    """Runs the host's main loop for all its Raft groups."""
 
     def __init__(
         self,
         shared: HostContext,
-        random: Random,
-        scrub: ScrubPolicy,
-        history: HistoryLimits,
-        hooks: HostHooks,
-        read: SubmitRead,
-        propose: Callable[[Replica, bytes], Index],
+        lease_us: Callable[[], int] | None,
+        build_parts: Callable[[LoopCallbacks], HostParts],
     ) -> None:
-        """`read` submits a linearizable read. `propose` proposes an internal command."""
-        stores = shared.stores
+        """`lease_us` is the clock for leader leases, or None if leases are off."""
         self._shared = shared
         self._scheduler = shared.scheduler
         self._outbox = shared.outbox
         self._traces = shared.traces
-        self.pipeline: Final = LogPipeline(
-            stores.log, stores.log_worker, self._on_persisted, shared.guard.fail
-        )
-        self.prefetcher: Final = Prefetcher(shared)
-        self.range_reads: Final = RangeReads(shared)
-        self.gate: Final = ReadGate(shared, self.prefetcher, self.range_reads)
-        self.disk_waits: Final = DiskWaits(shared, self.prefetcher)
-        self.applies: Final = self._build_apply_queue()
-        self.checks: Final = LeadershipChecks(shared, self._serve)
-        reservations = Reservations(shared)
-        self._pauses = WritePauses(shared)
-        self.expirer: Final = KeyExpirer(shared, reservations, self._keeps_up)
-        write_gate = WriteGate(shared, self.prefetcher, self.expirer.checks_ttls)
-        self.proposer: Final = Proposer(
-            shared, self.checks, self.expirer, reservations, write_gate, self.applies.is_overloaded
-        )
-        self.scan_views: Final = ScanViews(shared)
-        self.intent_reads: Final = IntentReads(shared, self._pauses)
-        self._read_budget = TurnBudget(TURN_READ_BYTES_MAX, shared.scheduler.schedule)
-        self._reads = ReadServer(
-            self.scan_views, self.expirer, self.intent_reads, self._read_budget
-        )
-        self.follower_reads: Final = FollowerReads(
-            shared, random, read, self.applies.catch_up, self.gate
-        )
-        histories = HistoryRetention(shared, self.expirer, history, self._keeps_up)
-        self.feeds: Final = PartitionFeeds(
-            shared,
-            hooks.call_soon,
-            self.applies.catch_up,
-            histories,
-            self.range_reads,
-            self._keeps_up,
-        )
-        self._watched = self.feeds.parked
-        self.scrubber: Final = Scrubber(shared, scrub)
-        self.sender: Final = SnapshotSender(shared, random)
-        self.receiver: Final = SnapshotReceiver(shared)
-        self._incoming_snapshots = self.receiver.streams
-        self.installer: Final = SnapshotInstaller(
-            shared, self.pipeline, self._on_snapshot_installed
-        )
-        self.cluster_snapshots: Final = ClusterSnapshots(shared)
-        self.parts: Final = self._list_parts(reservations, histories, propose)
-        """All parts, in the order in which the host ticks, drops and closes them."""
-        self._lease_us = hooks.lease_us
+        self._lease_us = lease_us
         self._longest_s = 0.0
         self.times: Final = Histogram()
         self.count = 0
-
-    def _build_apply_queue(self) -> ApplyQueue:
-        shared = self._shared
-        return ApplyQueue(
-            shared.replicas,
-            shared.stores.apply_round,
-            shared.stores.meta,
-            self._on_applied,
-            shared.on_map,
-            shared.scheduler.schedule,
-            ReadAhead(shared, self.prefetcher, self.range_reads),
-            shared.stores.logs_bytes,
+        callbacks = LoopCallbacks(
+            self, self._on_persisted, self._on_applied, self._on_snapshot_installed, self._serve
         )
-
-    def _list_parts(
-        self,
-        reservations: Reservations,
-        histories: HistoryRetention,
-        propose: Callable[[Replica, bytes], Index],
-    ) -> list[HostPart]:
-        return [
-            *(self.proposer, reservations, self._pauses),
-            *(self.sender, self.receiver, self.installer),
-            *(self.pipeline, self, self.scrubber, self.expirer, histories),
-            IdleResultCleaner(self._shared, propose),
-            *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
-            *(self.prefetcher, self.range_reads, self.disk_waits),
-        ]
-
-    def _keeps_up(self) -> bool:
-        """Returns whether the log and the engine make progress, so that a tick may propose."""
-        return not self.pipeline.is_stuck and not self.applies.is_refused
-
-    def take_longest_s(self) -> float:
-        """Returns the duration of the longest main loop iteration since the last call."""
-        longest_s, self._longest_s = self._longest_s, 0.0
-        return longest_s
-
-    def tick(self) -> None:
-        """Applies the entries that the engine refused, or whose delay is over."""
-        was_refused = self.applies.is_refused
-        self.applies.tick()
-        if was_refused:
-            self._schedule_ready_reads()
-
-    def drop(self, group: GroupId) -> None:
-        """Stops scheduling `group` and applying its entries."""
-        self._scheduler.drop(group)
-        self.applies.drop(group)
-
-    def _schedule_ready_reads(self) -> None:
-        """Schedules a main loop iteration to serve the reads that waited for a delayed apply.
-
-        In a group without peers, nothing else would trigger that iteration.
-        """
-        for replica in self._shared.replicas.values():
-            if replica.has_ready_reads:
-                self._scheduler.mark_dirty(replica)
-
-    # A round
+        parts = self.parts = build_parts(callbacks)
+        self.pipeline: Final = parts.pipeline
+        self.proposer: Final = parts.proposer
+        self.applies: Final = parts.applies
+        self._watched = parts.feeds.parked
+        self._incoming_snapshots = parts.receiver.streams
 
     def run(self) -> None:
         """Runs and times one main loop iteration: proposes, persists, sends, applies, reads."""
@@ -204,13 +77,13 @@ class Rounds(HostPart):
             if group not in awake and not replica.core.is_quiet:
                 awake[group] = replica
         self.pipeline.flush()
-        self.checks.send()
+        self.parts.checks.send()
         self._outbox.send()
         was_behind = self.applies.is_behind
         self.applies.run(self.pipeline.write_in_flight)
-        self._read_budget.begin_round()
+        self.parts.read_budget.begin_round()
         self._serve_all(dirty.values())
-        self.range_reads.begin_turn()
+        self.parts.range_reads.begin_turn()
         if was_behind:
             self._schedule_ready_reads()
         took_s = self._shared.monotonic_s() - began_s
@@ -226,13 +99,13 @@ class Rounds(HostPart):
         if in_doubt:
             self.proposer.await_outcome(in_doubt)
         if group in self._watched:
-            self.feeds.on_leader(replica)
+            self.parts.feeds.on_leader(replica)
         if ready.snapshot is not None:
-            generation = self.receiver.take(group, ready.snapshot)
-            self.installer.begin(replica, ready.snapshot, ready.hard_state, generation)
+            generation = self.parts.receiver.take(group, ready.snapshot)
+            self.parts.installer.begin(replica, ready.snapshot, ready.hard_state, generation)
         elif self._incoming_snapshots:
             # The core was offered a received snapshot and did not need it.
-            self.receiver.discard_unneeded(group)
+            self.parts.receiver.discard_unneeded(group)
         if ready.entries:
             replica.log.append(ready.entries)
         if ready.messages:
@@ -250,7 +123,7 @@ class Rounds(HostPart):
     def _send(self, replica: Replica, messages: Sequence[Message]) -> None:
         for message in messages:
             if isinstance(message, SnapshotRequest):
-                self.sender.begin(replica, message)
+                self.parts.sender.begin(replica, message)
             else:
                 self._outbox.add(replica.group, message)
 
@@ -280,10 +153,10 @@ class Rounds(HostPart):
             self.applies.catch_up(replica.group)
         if not replica.has_ready_reads:
             return
-        if self._read_budget.left > 0:
-            self._reads.serve(replica)
+        if self.parts.read_budget.left > 0:
+            self.parts.reads.serve(replica)
             if replica.is_paused:
-                self._pauses.end_finished()
+                self.parts.pauses.end_finished()
         else:
             self._scheduler.mark_dirty(replica)
 
@@ -325,10 +198,10 @@ class Rounds(HostPart):
     def _on_applied(self, replica: Replica, last: Entry) -> None:
         replica.core.on_applied(last.index)
         replica.log.trim(last.index)
-        self.scrubber.on_applied(replica, last)
-        self.follower_reads.on_applied(replica)
+        self.parts.scrubber.on_applied(replica, last)
+        self.parts.follower_reads.on_applied(replica)
         if replica.group in self._watched:
-            self.feeds.on_applied(replica)
+            self.parts.feeds.on_applied(replica)
         if replica.core.has_ready:
             self._scheduler.mark_dirty(replica)
 
@@ -336,12 +209,40 @@ class Rounds(HostPart):
         """Discards the queued entries that an installed snapshot supersedes, and notifies waiting
         reads and watchers. In the meta group, also reloads the cluster map."""
         self.applies.drop(replica.group)
-        self.follower_reads.on_applied(replica)
+        self.parts.follower_reads.on_applied(replica)
         if replica.group in self._watched:
-            self.feeds.on_applied(replica)
+            self.parts.feeds.on_applied(replica)
         if replica.group == META_GROUP:
             meta = self._shared.stores.meta
             before = meta.map
             meta.reload()
             if meta.map != before:
                 self._shared.on_map()
+
+    # Ticks and reports
+
+    def take_longest_s(self) -> float:
+        """Returns the duration of the longest main loop iteration since the last call."""
+        longest_s, self._longest_s = self._longest_s, 0.0
+        return longest_s
+
+    def tick(self) -> None:
+        """Applies the entries that the engine refused, or whose delay is over."""
+        was_refused = self.applies.is_refused
+        self.applies.tick()
+        if was_refused:
+            self._schedule_ready_reads()
+
+    def drop(self, group: GroupId) -> None:
+        """Stops scheduling `group` and applying its entries."""
+        self._scheduler.drop(group)
+        self.applies.drop(group)
+
+    def _schedule_ready_reads(self) -> None:
+        """Schedules a main loop iteration to serve the reads that waited for a delayed apply.
+
+        In a group without peers, nothing else would trigger that iteration.
+        """
+        for replica in self._shared.replicas.values():
+            if replica.has_ready_reads:
+                self._scheduler.mark_dirty(replica)

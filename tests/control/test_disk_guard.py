@@ -195,9 +195,9 @@ def test_a_log_that_ran_out_of_space_resumes_without_leaving_a_hole(
         if at is not None:
             answers.append(world.put(b"%d" % number, bytes(200), at))
         world.tick()
-    assert any(member.host.pipeline.is_refused for member in world.nodes)
+    assert any(member.host.parts.pipeline.is_refused for member in world.nodes)
     empty(*world.nodes)
-    world.until(lambda: not any(member.host.pipeline.is_refused for member in world.nodes))
+    world.until(lambda: not any(member.host.parts.pipeline.is_refused for member in world.nodes))
     world.until(lambda: world.leader_of(GROUP) is not None)
     world.until(lambda: put(world, b"last", b"x") is SectionStatus.OK)
     acknowledged = [n for n, each in enumerate(answers) if each.status is SectionStatus.OK]

@@ -465,7 +465,7 @@ def test_the_partial_snapshot_of_a_cancelled_move_is_resumed_or_expires(
     world.start(new, crashed.files, crashed.engine)
     if returns:
         world.move(old, new)
-        assert world.members[new].host.receiver.resumed == 1
+        assert world.members[new].host.parts.receiver.resumed == 1
     else:
         assert not world.is_tidy()
         world.until(world.is_tidy, 2 * LONG_TICKS)

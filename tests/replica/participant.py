@@ -58,8 +58,8 @@ class Participant(World):
         self.replica = self.host.replicas[GROUP]
         self.status_requests = {}
         """The intents whose status the leader has requested, by transaction name."""
-        self.host.intent_reads.check_status = lambda _replica, intent: self.status_requests.update(
-            {intent.step.id.strip(): intent}
+        self.host.parts.intent_reads.check_status = lambda _replica, intent: (
+            self.status_requests.update({intent.step.id.strip(): intent})
         )
 
     def send(self, *steps):
@@ -97,7 +97,7 @@ class Participant(World):
         done_at = Index(0)
         if committed:
             done_at = self.host.propose(self.replica, command_of(resolve(name, intent.index)))
-        intent_reads = self.host.intent_reads
+        intent_reads = self.host.parts.intent_reads
         intent_reads.resume(
             self.replica, intent, intent_reads.take_waiting(GROUP, intent.step.id), done_at
         )

@@ -60,7 +60,7 @@ def measure(batch: Callable[[World, int], RecordedReply], partitions: int) -> Co
     world.tick(3)
     logs = [CountingLog(member.commit_log) for member in world.nodes]
     for member, log in zip(world.nodes, logs, strict=True):
-        member.host.pipeline._log = log
+        member.host.parts.pipeline._log = log
     sent = 0
     deliver = world.deliver
 
@@ -74,7 +74,7 @@ def measure(batch: Callable[[World, int], RecordedReply], partitions: int) -> Co
         return [
             sum(host.rounds for host in nodes),
             sum(host.messages_sent for host in nodes),
-            sum(host.pipeline.syncs for host in nodes),
+            sum(host.parts.pipeline.syncs for host in nodes),
             sum(log.bytes for log in logs),
             sent,
         ]

@@ -127,7 +127,7 @@ def test_idle_partitions_with_ttls_log_their_clocks_in_one_sync() -> None:
         put(world, [key], 3_600_000)
         world.tick(period // 8)
     world.tick(3 * period)
-    pipeline = world.nodes[0].host.pipeline
+    pipeline = world.nodes[0].host.parts.pipeline
     before = pipeline.syncs
     world.tick(4 * period)
     assert 3 <= pipeline.syncs - before <= 5

@@ -103,7 +103,7 @@ def test_writes_that_arrive_during_a_log_write_share_the_next_sync(world: World)
     member.worker.is_holding = True
     first = world.put(KEY, b"first")
     world.run()
-    before = member.host.pipeline.syncs
+    before = member.host.parts.pipeline.syncs
     others = [world.put(KEY, b"%d" % number) for number in range(50)]
     world.run()
     member.worker.is_holding = False
@@ -111,7 +111,7 @@ def test_writes_that_arrive_during_a_log_write_share_the_next_sync(world: World)
     world.run()
     assert first.status is SectionStatus.OK
     assert all(other.status is SectionStatus.OK for other in others)
-    assert member.host.pipeline.syncs == before + 1
+    assert member.host.parts.pipeline.syncs == before + 1
 
 
 def test_writes_to_several_groups_travel_in_one_message_per_peer() -> None:
@@ -265,13 +265,13 @@ def test_a_restart_replays_a_long_log_in_small_pieces(world: World) -> None:
     pieces: list[int] = []
     world.start(me, crashed.files, MemoryEngine())
     host = world.members[me].host
-    apply_round = host.applies._apply_round
+    apply_round = host.parts.applies._apply_round
 
     def watch(work: RoundWork) -> list[list[bytes]]:
         pieces.append(sum(len(entry.data) for _state, entries in work for entry in entries))
         return apply_round(work)
 
-    host.applies._apply_round = watch
+    host.parts.applies._apply_round = watch
     world.until(lambda: set(host.replicas) == set(last))
     world.until(lambda: all(host.replicas[group].core.applied >= last[group] for group in last))
     assert sum(pieces) > 40 * 50 * len(value)

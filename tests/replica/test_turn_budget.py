@@ -58,15 +58,15 @@ def are_apart(rounds: list[int]) -> bool:
 
 def test_every_node_applies_one_heavy_command_per_turn_and_keeps_up(world: World) -> None:
     hosts: list[Host] = [member.host for member in world.members.values()]
-    applied = {host: host.applies.entries_applied for host in hosts}
+    applied = {host: host.parts.applies.entries_applied for host in hosts}
     rounds: dict[Host, list[int]] = {host: [] for host in hosts}
     puts = [world.put(key, HEAVY, LEADER) for key in keys_of(world) * 3]
     for _ in range(DELAY_TICKS):
         while step(world):
             for host in hosts:
-                rounds[host] += [host.rounds] * (host.applies.entries_applied - applied[host])
-                applied[host] = host.applies.entries_applied
-                assert host.applies._bytes < 2 * world.partitions * len(HEAVY)
+                rounds[host] += [host.rounds] * (host.parts.applies.entries_applied - applied[host])
+                applied[host] = host.parts.applies.entries_applied
+                assert host.parts.applies._bytes < 2 * world.partitions * len(HEAVY)
         assert {put.status for put in puts} == {SectionStatus.OK}, "no tick is needed"
         world.tick_without_running()
     for host in hosts:

@@ -92,7 +92,7 @@ class RecordedPoll:
         keys_only: bool,
     ) -> None:
         self.responses = 0
-        self.feeds = world.members[at].host.feeds
+        self.feeds = world.members[at].host.parts.feeds
         position = {world.group: world.revision(at) if after is None else after}
         self.call = EventsCall(position, WatchedRanges(ranges), self._done, keys_only=keys_only)
         self.feeds.poll(self.call, wait_ticks)

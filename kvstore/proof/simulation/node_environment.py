@@ -204,7 +204,7 @@ class NodeEnvironment:
     def _on_round(self, host: Host) -> None:
         """Records a finished round of the node's work in the trace, and runs the checkers."""
         machine = self._machine
-        machine.record("round", host.rounds, host.messages_sent, host.pipeline.syncs)
+        machine.record("round", host.rounds, host.messages_sent, host.parts.pipeline.syncs)
         if isinstance(machine.server, OldReleaseServer):
             machine.server.check_map_level(host.meta.map)
         if host.meta.map is not self._map:
@@ -213,7 +213,7 @@ class NodeEnvironment:
         if len(self._quorums.meta_voter_sets) > 1:
             self._quorums.prune_voter_sets(host.replicas[META_GROUP])
         # A replica that changes its role sends or persists something, sooner or later.
-        counts = (host.messages_sent, host.pipeline.syncs, len(host.replicas))
+        counts = (host.messages_sent, host.parts.pipeline.syncs, len(host.replicas))
         if counts != self._last_counts:
             self._last_counts = counts
             self._record_roles(host)

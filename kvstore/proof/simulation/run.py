@@ -223,7 +223,7 @@ class SimulationRun:
             for node in self.cluster.nodes:
                 for group in sorted(groups & node.host.replicas.keys()):
                     if node.host.replicas[group].is_leader:
-                        node.host.scrubber.rounds.request(group)
+                        node.host.parts.scrubber.rounds.request(group)
             kernel.run_until(kernel.now_ns + self._timeouts_ns(1), lambda: not undetected())
         raise Violation("damage is found", f"{LIVENESS_TIMEOUTS} scrubs left {undetected()}")
 
@@ -257,7 +257,7 @@ class SimulationRun:
         ]
 
     def _are_log_writes_done(self) -> bool:
-        return not any(node.host.pipeline.waiting for node in self.cluster.nodes)
+        return not any(node.host.parts.pipeline.waiting for node in self.cluster.nodes)
 
     def _pending_operations(self) -> Iterator[str]:
         """Yields the operations that clients are still waiting for."""

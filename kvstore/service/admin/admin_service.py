@@ -108,18 +108,18 @@ class AdminService:
     async def _sync_disk(self) -> None:
         """Waits for a log write that begins after this call. Raises Unavailable if it is late."""
         host, clock = self._this_node.host, asyncio.get_running_loop().time
-        begun, end_s = host.pipeline.syncs, clock() + _SYNC_TIMEOUT_S
-        while host.pipeline.writes_ended <= begun and host.space.space is Space.ENOUGH:
+        begun, end_s = host.parts.pipeline.syncs, clock() + _SYNC_TIMEOUT_S
+        while host.parts.pipeline.writes_ended <= begun and host.space.space is Space.ENOUGH:
             if host.is_stopped or clock() > end_s:
                 raise Unavailable(f"the disk did not finish a sync within {_SYNC_TIMEOUT_S:g} s")
-            host.pipeline.test_disk()
+            host.parts.pipeline.test_disk()
             await asyncio.sleep(self._ticks_to_s(1))
 
     def own_status(self) -> pb.StatusResponse:
         """Builds the status of this node and its replicas, without an RPC."""
         this_node = self._this_node
         host = this_node.host
-        scrubber = host.scrubber
+        scrubber = host.parts.scrubber
         return pb.StatusResponse(
             node_id=this_node.node_id,
             replica_id=this_node.me,
@@ -132,7 +132,7 @@ class AdminService:
             uptime_s=this_node.uptime_s(),
             replicas=[self._replica_status(replica) for replica in host.replicas.values()],
             rounds=host.rounds,
-            log_syncs=host.pipeline.syncs,
+            log_syncs=host.parts.pipeline.syncs,
             messages_sent=host.messages_sent,
             log_bytes=this_node.log_bytes(),
             short_of_space=host.space.lacks_space,
@@ -149,7 +149,7 @@ class AdminService:
                 for peer, probe in host.links.live_probes.items()
                 if probe.unfit_reason
             },
-            disk_wait_share=host.disk_waits.share,
+            disk_wait_share=host.parts.disk_waits.share,
             overload_ms=host.links.overload_ms,
             scrubs=scrubber.finished,
             scrub_mismatches=scrubber.mismatches,
@@ -244,7 +244,7 @@ class AdminService:
         """Returns the progress of the scrub (comparison of replicas) of `group`. With `begin`,
         first requests a new scrub. The result is empty unless this node leads the group."""
         host = self._this_node.host
-        replica, rounds = host.replicas.get(group), host.scrubber.rounds
+        replica, rounds = host.replicas.get(group), host.parts.scrubber.rounds
         if replica is None or not replica.is_leader:
             return pb.ScrubProgress(group_id=group)
         if begin and not host.is_stopped:
@@ -287,7 +287,7 @@ class AdminService:
             now_s = self._this_node.host.monotonic_s()
             rates = self._this_node.load.rates(partition_of(replica.group), now_s)
             status.reads_per_s, status.writes_per_s, status.bytes_per_s = rates
-        scrubber = self._this_node.host.scrubber
+        scrubber = self._this_node.host.parts.scrubber
         last = scrubber.records.get(replica.group)
         if last is not None:
             status.scrub_index = last.index

@@ -157,7 +157,7 @@ class BackupService:
         """
         user = self._admit()
         source = partial(
-            self._this_node.host.cluster_snapshots.view, current_user(), snapshot_id, group
+            self._this_node.host.parts.cluster_snapshots.view, current_user(), snapshot_id, group
         )
         try:
             async for chunk in self._read_chunks(source):
@@ -242,7 +242,7 @@ class BackupService:
             except KVStoreError as problem:
                 page.set_exception(problem)
 
-        self._this_node.host.range_reads.run(read)
+        self._this_node.host.parts.range_reads.run(read)
         return await page
 
     def _read_page(self, view: PartitionView, start: bytes) -> Page:

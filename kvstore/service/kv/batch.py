@@ -260,7 +260,7 @@ def _denial_result(host: Host, denial: OperationsDenied) -> SectionResult:
     If this node's copy of the users and roles may be stale, returns UNAVAILABLE instead,
     because another node may allow the request.
     """
-    if not host.follower_reads.has_map_as_of(host.monotonic_s() - ACCESS_STALENESS_S_MAX):
+    if not host.parts.follower_reads.has_map_as_of(host.monotonic_s() - ACCESS_STALENESS_S_MAX):
         return _ACCESS_MAY_BE_STALE
     audit.log_key_denial(str(denial), denial.key)
     return SectionResult(SectionStatus.DENIED, denial.encoded_positions, str(denial))

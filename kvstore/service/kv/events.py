@@ -78,7 +78,9 @@ class EventCalls:
         return pb.EventsResponse(
             partitions=map(_events_message, found),
             map=this_node.newer_map(request.map_epoch),
-            suggested_wait_ms=this_node.host.feeds.suggested_wait_ms(previous=request.previous),
+            suggested_wait_ms=this_node.host.parts.feeds.suggested_wait_ms(
+                previous=request.previous
+            ),
         )
 
     async def _wait_for_events(
@@ -90,7 +92,7 @@ class EventCalls:
     ) -> list[EventsResult]:
         """Returns the events in `ranges` for each of `groups`, after waiting up to the request's
         `wait_ms` for the first event."""
-        feeds = self._this_node.host.feeds
+        feeds = self._this_node.host.parts.feeds
         after = request.after_revisions
         if after and len(after) != len(groups):
             raise InvalidArgument("partition_ids and after_revisions must be parallel")

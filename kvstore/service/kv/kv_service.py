@@ -88,7 +88,7 @@ class KVService:
 
     async def stop_watching(self) -> None:
         """At shutdown, ends all watch calls, so that clients continue on other nodes."""
-        self._this_node.host.feeds.close()
+        self._this_node.host.parts.feeds.close()
         await self._watches.stop()
 
     def begin_batch(self, request: pb.BatchRequest, context: Context) -> PendingResponse | None:

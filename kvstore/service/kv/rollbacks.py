@@ -39,7 +39,7 @@ async def find_positions_ahead(
     the leader confirms this, the result has the status GONE and the partition's revision.
     If this node cannot get an answer from the leader, the status is ELSEWHERE.
     """
-    local_revisions = host.feeds.revisions(positions)
+    local_revisions = host.parts.feeds.revisions(positions)
     replies = {
         group: _FutureReply()
         for group, position in positions.items()

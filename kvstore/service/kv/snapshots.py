@@ -41,7 +41,7 @@ class SnapshotCalls:
         """`caller_client` returns the client that acts for the current caller."""
         self._this_node = this_node
         self._coordinator = SnapshotCoordinator(caller_client)
-        self._snapshots = this_node.host.cluster_snapshots
+        self._snapshots = this_node.host.parts.cluster_snapshots
         self._resolver = resolver
         self._random = random
 

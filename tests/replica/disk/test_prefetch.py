@@ -137,10 +137,10 @@ def test_a_get_that_times_out_blames_the_disk_and_is_not_read_to_its_end(world):
     world.tick(LONG_TICKS)
     assert reply.status is SectionStatus.UNAVAILABLE
     assert "disk" in reply.response.detail
-    assert world.leader.host.disk_waits.share == 1.0
+    assert world.leader.host.parts.disk_waits.share == 1.0
     world.finish_reads()
-    assert world.leader.host.prefetcher.keys_read < len(KEYS) / 2
-    assert world.leader.host.prefetcher.keys_waiting == 0
+    assert world.leader.host.parts.prefetcher.keys_read < len(KEYS) / 2
+    assert world.leader.host.parts.prefetcher.keys_waiting == 0
 
 
 def test_a_get_of_few_keys_overtakes_a_large_one(world):
@@ -196,7 +196,7 @@ def test_entries_behind_a_slow_read_wait_without_keeping_the_node_busy(world):
     world.hold_reads()
     for key in KEYS[:10]:
         world.propose(PUT, [key], bytes(60_000))  # each comes to rest
-    assert world.leader.host.applies.has_backlog(world.group)
+    assert world.leader.host.parts.applies.has_backlog(world.group)
     world.finish_reads()
     assert read(world, KEYS[9]) == bytes(60_000)
 

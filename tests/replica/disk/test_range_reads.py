@@ -123,7 +123,7 @@ def test_a_raft_snapshot_is_read_a_few_pages_per_tick():
         world.tick()
         most = max(most, leader.engine.pages - before)
         assert world.true_s < 100
-    assert leader.host.sender.sent_bytes > 0
+    assert leader.host.parts.sender.sent_bytes > 0
     assert 0 < most <= PAGES_PER_TURN_MAX
 
 

@@ -53,13 +53,13 @@ def test_a_get_of_a_cached_key_does_not_wait_for_writes_of_cold_keys(world, kind
 @WRITES
 def test_a_leader_reads_each_record_from_disk_once(world, kind, argument):
     world.do(kind, KEYS, argument)
-    assert world.leader.host.prefetcher.keys_read == len(KEYS)
+    assert world.leader.host.parts.prefetcher.keys_read == len(KEYS)
 
 
 def test_a_put_needs_no_read_if_the_header_of_its_key_is_cached(world):
     world.hold_reads()
     world.do(PUT, [HOT], b"new")
-    assert world.leader.host.prefetcher.keys_waiting == 0
+    assert world.leader.host.parts.prefetcher.keys_waiting == 0
 
 
 def test_a_write_of_cached_keys_does_not_overtake_an_earlier_write(world):
@@ -93,7 +93,7 @@ def test_a_small_write_of_a_cold_key_is_read_apart_from_the_bulk_write_that_it_o
     world.hold_reads()
     bulk = send_as(world, b"a", KEYS[1:], b"bulk")
     small = send_as(world, b"b", [COLD], b"small")
-    assert world.leader.host.prefetcher.keys_waiting == len(KEYS)
+    assert world.leader.host.parts.prefetcher.keys_waiting == len(KEYS)
     world.finish_reads()
     assert (bulk.status, small.status) == (OK, OK)
     assert small.response.index < bulk.response.index
@@ -105,7 +105,7 @@ def test_small_and_bulk_writes_that_alternate_are_read_together_and_keep_their_o
     commands = [command_of(PUT, [key], value) for key, value in zip(KEYS, values, strict=False)]
     writes = [world.write(world.group, each, world.leader.replica_id) for each in commands]
     world.run()
-    assert world.leader.host.prefetcher.keys_waiting == len(writes) // 2
+    assert world.leader.host.parts.prefetcher.keys_waiting == len(writes) // 2
     world.finish_reads()
     indexes = [each.response.index for each in writes]
     assert indexes == sorted(indexes)

@@ -37,7 +37,7 @@ class BusyLog(World):
         self.node.worker.is_holding = True
         self.put(self.foreign, b"first")
         self.run()
-        assert self.node.host.pipeline.is_busy
+        assert self.node.host.parts.pipeline.is_busy
 
     def finish_write(self):
         """Completes one write of the log, during which another leader's entry has arrived."""
@@ -46,7 +46,7 @@ class BusyLog(World):
         for _ in range(len(self.node.worker.held)):
             self.node.worker.held.popleft()()
         self.run()
-        assert self.node.host.pipeline.is_busy
+        assert self.node.host.parts.pipeline.is_busy
 
 
 def test_a_put_shares_the_next_write_with_the_entries_of_other_leaders():

@@ -32,7 +32,7 @@ class ViewHarness:
     @property
     def views(self) -> int:
         """The number of open views on the initial leader."""
-        return len(self.world.members[self.leader].host.scan_views)
+        return len(self.world.members[self.leader].host.parts.scan_views)
 
     def put(self, key: bytes, value: bytes) -> None:
         answer = self.world.put(key, value)
@@ -256,7 +256,7 @@ def test_views_are_limited_per_user_and_in_total() -> None:
 
     def opens(user: str) -> bool:
         scan = Scan(b"", None, 10, U32_MAX, view_action=ViewAction.OPEN, view=next(numbers))
-        return host.scan_views.open(GROUP, state, scan, user).status is SectionStatus.OK
+        return host.parts.scan_views.open(GROUP, state, scan, user).status is SectionStatus.OK
 
     for user in range(VIEW_SHARES):
         assert [opens(f"user{user}") for _ in range(VIEWS_MAX + 1)] == [True] * VIEWS_MAX + [False]

@@ -76,7 +76,7 @@ def a_follower(world: World, group: GroupId = GROUP) -> Member:
 
 
 def result_at(member: Member, group: GroupId = GROUP) -> ScrubResult:
-    found = member.host.scrubber.rounds.result(group)
+    found = member.host.parts.scrubber.rounds.result(group)
     assert found is not None
     return found
 
@@ -84,7 +84,7 @@ def result_at(member: Member, group: GroupId = GROUP) -> ScrubResult:
 def scrub(world: World, group: GroupId = GROUP) -> ScrubResult:
     """Requests a scrub and waits for its result."""
     asked = leader(world, group)
-    rounds = asked.host.scrubber.rounds
+    rounds = asked.host.parts.scrubber.rounds
     rounds.request(group)
     world.until(lambda: not rounds.is_in_progress(group))
     world.run()
@@ -117,12 +117,12 @@ def damage(member: Member, key: bytes = KEYS[0]) -> None:
 
 
 def records(world: World, group: GroupId = GROUP) -> list[Outcome | None]:
-    found = [member.host.scrubber.records.get(group) for member in world.nodes]
+    found = [member.host.parts.scrubber.records.get(group) for member in world.nodes]
     return [None if each is None else each.outcome for each in found]
 
 
 def open_views(world: World) -> int:
-    return sum(member.host.scrubber.hashing for member in world.nodes)
+    return sum(member.host.parts.scrubber.hashing for member in world.nodes)
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
@@ -185,7 +185,7 @@ def test_a_corrupt_follower_is_identified_and_stops_while_the_others_serve() -> 
     got = world.get(KEYS[0])
     world.tick()
     assert value_of(got) == b"value of " + KEYS[0]
-    assert [member.host.scrubber.mismatches for member in world.nodes] == [1, 1]
+    assert [member.host.parts.scrubber.mismatches for member in world.nodes] == [1, 1]
 
 
 def test_a_corrupt_leader_identifies_itself_and_another_node_takes_over() -> None:
@@ -196,7 +196,7 @@ def test_a_corrupt_leader_identifies_itself_and_another_node_takes_over() -> Non
     assert damaged.host.is_stopped
     world.tick(LONG_TICKS)
     assert isinstance(damaged.problem, CorruptionError)
-    assert [member.host.scrubber.mismatches for member in world.nodes] == [1, 1, 1]
+    assert [member.host.parts.scrubber.mismatches for member in world.nodes] == [1, 1, 1]
     world.crash(damaged.replica_id)
     world.until(lambda: world.leader_of(GROUP) is not None)
     world.tick(LONG_TICKS)
@@ -249,7 +249,7 @@ def test_no_replica_is_quarantined_if_no_hash_has_a_majority() -> None:
     assert result.verdict.suspects == (1, 2)
     world.tick(LONG_TICKS)
     assert world.problems() == []
-    assert [member.host.scrubber.mismatches for member in world.nodes] == [1, 1]
+    assert [member.host.parts.scrubber.mismatches for member in world.nodes] == [1, 1]
     assert records(world) == [Outcome.UNDECIDED] * 2
 
 
@@ -284,7 +284,7 @@ def test_an_unreadable_replica_counts_as_corrupt(whose: str) -> None:
     assert isinstance(damaged.problem, CorruptionError)
     assert "could not read" in str(damaged.problem)
     assert [m.problem for m in world.nodes if m is not damaged] == [None, None]
-    assert asked.host.scrubber.mismatches == 1
+    assert asked.host.parts.scrubber.mismatches == 1
 
 
 def test_all_replicas_hash_the_same_index_however_their_entries_are_batched() -> None:
@@ -292,14 +292,14 @@ def test_all_replicas_hash_the_same_index_however_their_entries_are_batched() ->
     late = a_follower(world)
     world.isolate(late.replica_id)
     asked = leader(world)
-    asked.host.scrubber.rounds.request(GROUP)
+    asked.host.parts.scrubber.rounds.request(GROUP)
     world.tick()
     # The late follower applies the mark and the entries around it in one bundle.
     for key in KEYS[:5]:
         world.put(key, b"written after the mark")
         world.tick()
     world.heal()
-    world.until(lambda: not asked.host.scrubber.rounds.is_in_progress(GROUP))
+    world.until(lambda: not asked.host.parts.scrubber.rounds.is_in_progress(GROUP))
     result = result_at(asked)
     assert result.verdict.outcome is Outcome.AGREED
     assert sorted(result.hashes) == [1, 2, 3]
@@ -335,9 +335,9 @@ def test_a_mark_replayed_after_a_restart_starts_no_hashing() -> None:
     make_it_large(world)
     follower = a_follower(world)
     me = follower.replica_id
-    leader(world).host.scrubber.rounds.request(GROUP)
+    leader(world).host.parts.scrubber.rounds.request(GROUP)
     world.tick(3)
-    assert follower.host.scrubber.hashing == 1
+    assert follower.host.parts.scrubber.hashing == 1
     crashed = world.crash(me)
     world.start(me, crashed.files, crashed.engine)
     again = world.members[me]
@@ -346,7 +346,7 @@ def test_a_mark_replayed_after_a_restart_starts_no_hashing() -> None:
     world.until(lambda: replica.core.applied == log.last_index())
     entries = log.entries(log.first_index(), Index(log.last_index() + 1), 1 << 60)
     assert any(map(is_mark, entries))
-    assert again.host.scrubber.hashing == 0
+    assert again.host.parts.scrubber.hashing == 0
 
 
 def test_a_mark_that_overwrites_an_uncommitted_entry_is_hashed() -> None:
@@ -375,9 +375,9 @@ def test_a_mark_of_a_former_leader_opens_no_view() -> None:
     late = a_follower(world)
     world.cut |= {(old.replica_id, late.replica_id)}
     opened = views_of(late)
-    old.host.scrubber.rounds.request(GROUP)
+    old.host.parts.scrubber.rounds.request(GROUP)
     world.tick()
-    assert old.host.scrubber.hashing == 1
+    assert old.host.parts.scrubber.hashing == 1
     world.crash(old.replica_id)
     world.until(lambda: world.leader_of(GROUP) is not None)
     world.tick(LONG_TICKS)
@@ -437,11 +437,11 @@ def test_background_scrubs_cover_every_group_one_at_a_time() -> None:
     most = 0
     for _ in range(2 * 300):
         world.tick()
-        most = max(most, *(len(m.host.scrubber.rounds.in_progress) for m in world.nodes))
+        most = max(most, *(len(m.host.parts.scrubber.rounds.in_progress) for m in world.nodes))
     assert most == 1
     for group in groups:
         assert records(world, group) == [Outcome.AGREED] * 3
-    ended = leader(world).host.scrubber.finished
+    ended = leader(world).host.parts.scrubber.finished
     assert 5 <= ended <= 15
     assert open_views(world) == 0
 
@@ -452,7 +452,7 @@ def test_a_group_is_scrubbed_again_after_six_hours(is_written: bool) -> None:
     first = scrub(world)
     for minutes, is_scrubbed in ((6 * 60 - 1, False), (2, True)):
         for member in world.nodes:
-            member.host.scrubber.rounds._ticks += minutes * 60_000 // TICK_MS
+            member.host.parts.scrubber.rounds._ticks += minutes * 60_000 // TICK_MS
         for number in range(50):
             if is_written:
                 world.put(b"key", b"%d" % number)
@@ -481,9 +481,9 @@ def test_a_scrub_reads_at_the_configured_rate() -> None:
     world = a_world(policy=policy)
     make_it_large(world)
     asked = leader(world)
-    asked.host.scrubber.rounds.request(GROUP)
+    asked.host.parts.scrubber.rounds.request(GROUP)
     begun = asked.host.ticks
-    world.until(lambda: not asked.host.scrubber.rounds.is_in_progress(GROUP))
+    world.until(lambda: not asked.host.parts.scrubber.rounds.is_in_progress(GROUP))
     ticks = asked.host.ticks - begun
     assert LARGE_BYTES / 40_000 <= ticks <= 2 * LARGE_BYTES / 40_000
 
@@ -497,7 +497,7 @@ def test_a_background_scrub_speeds_up_and_finishes_however_long_it_takes(
     )
     world = a_world(policy=policy)
     make_it_large(world)
-    rounds = leader(world).host.scrubber.rounds
+    rounds = leader(world).host.parts.scrubber.rounds
     world.until(lambda: not rounds.is_in_progress(GROUP), ticks=500)
     world.until(lambda: rounds.is_in_progress(GROUP), ticks=500)
     world.tick(least)
@@ -532,7 +532,7 @@ def test_a_scrub_is_given_up_before_the_files_that_it_keeps_fill_the_disk(
     world = a_world(policy=SLOW)
     make_it_large(world)
     monkeypatch.setattr(SpaceMonitor, "spare_bytes", before_mb << 20)
-    leader(world).host.scrubber.rounds.request(GROUP)
+    leader(world).host.parts.scrubber.rounds.request(GROUP)
     world.until(lambda: open_views(world) == 3)
     monkeypatch.setattr(SpaceMonitor, "spare_bytes", spare_mb << 20)
     world.tick()
@@ -543,7 +543,7 @@ def test_a_scrub_is_given_up_before_the_files_that_it_keeps_fill_the_disk(
 @pytest.mark.parametrize("size", [1, 3])
 def test_no_scrub_counts_as_completed_until_an_abandoned_one_is_repeated(monkeypatch, size):
     def reported() -> set[tuple[int, bool]]:
-        scrubbers = [member.host.scrubber for member in world.nodes]
+        scrubbers = [member.host.parts.scrubber for member in world.nodes]
         return {(each.finished, each.ticks_since_last is not None) for each in scrubbers}
 
     monkeypatch.setattr(scrub_rounds, "GRACE_TICKS", 5)
@@ -573,8 +573,8 @@ def test_a_small_group_gets_all_hashes_while_its_followers_hash_a_large_one(monk
     world = a_world(policy=ScrubPolicy(bytes_per_tick=0, full_bytes_per_tick=10_000))
     make_it_large(world)
     # The small group's leader takes no part in the large group's scrub, so it is done at once.
-    quick = leader(world, META_GROUP).host.scrubber
-    leader(world).host.scrubber.rounds.request(GROUP)
+    quick = leader(world, META_GROUP).host.parts.scrubber
+    leader(world).host.parts.scrubber.rounds.request(GROUP)
     world.until(lambda: open_views(world) == 3)
     quick.close()
     assert scrub(world, META_GROUP).verdict.outcome is Outcome.AGREED
@@ -590,16 +590,16 @@ def test_a_node_runs_no_more_hash_jobs_than_its_limit(monkeypatch: pytest.Monkey
     for member in world.nodes:
         for group, replica in member.host.replicas.items():
             if replica.is_leader:
-                member.host.scrubber.rounds.request(group)
+                member.host.parts.scrubber.rounds.request(group)
     for _ in range(100):
         world.tick()
-        assert all(member.host.scrubber.hashing <= 1 for member in world.nodes)
+        assert all(member.host.parts.scrubber.hashing <= 1 for member in world.nodes)
 
 
 def test_a_new_mark_supersedes_the_scrub_in_progress() -> None:
     policy = ScrubPolicy(interval_ticks=20, bytes_per_tick=1)
     world = a_world(policy=policy)
-    rounds = leader(world).host.scrubber.rounds
+    rounds = leader(world).host.parts.scrubber.rounds
     world.until(lambda: rounds.is_in_progress(GROUP), ticks=500)
     result = scrub(world)
     assert result.verdict.outcome is Outcome.AGREED
@@ -637,7 +637,7 @@ def test_a_damaged_replica_waits_for_a_late_verdict_while_the_leader_replies(mon
         deliver(sender, to, messages)
 
     world.deliver = delay_the_other_hash
-    leader(world).host.scrubber.rounds.request(GROUP)
+    leader(world).host.parts.scrubber.rounds.request(GROUP)
     world.tick(2 * scrubber.SILENCE_TICKS_MAX)
     assert damaged.problem is None
     deliver(*delayed[0])

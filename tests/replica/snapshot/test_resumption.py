@@ -114,8 +114,8 @@ class Transfer:
         assert len(fingerprints(world, GROUP)) == 1
         assert world.problems() == []
         assert leftovers(self.follower) == []
-        assert not self.follower.host.receiver.partials
-        assert not any(member.host.sender.streams for member in world.nodes)
+        assert not self.follower.host.parts.receiver.partials
+        assert not any(member.host.parts.sender.streams for member in world.nodes)
 
 
 def partial_key(key: bytes) -> bytes:
@@ -148,7 +148,7 @@ def test_an_interrupted_transfer_resumes_from_any_sender(
     transfer.run_to(0.7)
     interrupt(transfer)
     transfer.finish()
-    assert transfer.follower.host.receiver.resumed == 1
+    assert transfer.follower.host.parts.receiver.resumed == 1
     assert transfer.sent < 1.1
 
 
@@ -215,7 +215,7 @@ def test_partial_data_is_kept_for_an_hour_after_its_stream_has_stopped(is_resume
 
     def pass_minutes(minutes: int) -> None:
         for _ in range(minutes * 60_000 // TICK_MS):
-            transfer.follower.host.receiver.partials.tick()
+            transfer.follower.host.parts.receiver.partials.tick()
 
     pass_minutes(59)
     assert leftovers(transfer.follower)
@@ -250,7 +250,7 @@ def test_a_transfer_that_falls_behind_the_log_releases_it_and_is_resumed() -> No
     assert transfer.leader.commit_log.active_segment > 40
     assert most <= 4 + 2 * transfer.sent * STATE_BYTES / SEGMENT_BYTES + 2
     transfer.finish()
-    assert transfer.follower.host.receiver.resumed > 0
+    assert transfer.follower.host.parts.receiver.resumed > 0
     assert transfer.sent < 1.2
 
 
@@ -269,7 +269,7 @@ def test_a_sender_closes_its_view_when_the_receiver_is_gone() -> None:
     transfer.run_to(0.3)
     transfer.kill(THREE)
     transfer.world.tick(sender.SILENCE_TICKS_MAX + 5)
-    assert transfer.leader.host.sender.streams == 0
+    assert transfer.leader.host.parts.sender.streams == 0
 
 
 def test_during_an_upgrade_a_snapshot_restarts_instead_of_resuming(

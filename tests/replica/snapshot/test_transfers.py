@@ -93,9 +93,9 @@ class SnapshotScenario:
         world.until(self.is_caught_up)
         assert world.problems() == []
         for member in world.nodes:
-            assert member.host.sender.streams == 0
-            assert not member.host.receiver.streams
-            assert not member.host.installer.installing
+            assert member.host.parts.sender.streams == 0
+            assert not member.host.parts.receiver.streams
+            assert not member.host.parts.installer.installing
             assert leftovers(member) == []
         for checker in world.checkers:
             checker.at_end(world)
@@ -318,7 +318,7 @@ def test_many_partitions_are_sent_a_few_at_a_time() -> None:
 
     def change(chunk: SnapshotChunk) -> list[SnapshotChunk]:
         nonlocal most
-        receiver = world.members[THREE].host.receiver if THREE in world.members else None
+        receiver = world.members[THREE].host.parts.receiver if THREE in world.members else None
         if receiver is not None:
             most = max(most, len(receiver.streams))
         return [chunk]
@@ -369,7 +369,7 @@ def test_an_engine_write_stall_delays_a_transfer_but_does_not_abort_it(
     scene = SnapshotScenario()
     scene.fall_behind()
     member = scene.come_back()
-    receiver = member.host.receiver
+    receiver = member.host.parts.receiver
     take, refusals = receiver._write_chunk, 0
 
     def refuse(_batch: WriteBatch) -> None:
@@ -411,7 +411,7 @@ def test_a_snapshot_carries_the_sessions_that_deduplicate_retried_writes() -> No
 def test_all_snapshots_together_are_throttled_to_the_configured_rate() -> None:
     paced = SnapshotScenario(partitions=4)
     for member in paced.world.nodes:
-        member.host.sender._bytes_per_tick = BYTES_PER_TICK
+        member.host.parts.sender._bytes_per_tick = BYTES_PER_TICK
     paced.fall_behind()
     sent: list[int] = []
     paced.come_back()

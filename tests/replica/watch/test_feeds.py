@@ -58,7 +58,7 @@ def test_a_writer_gets_its_response_before_watchers_do(world: WatchWorld) -> Non
 
     host = world.members[world.leader].host
     position = {world.group: world.revision()}
-    host.feeds.poll(EventsCall(position, ALL, lambda: order.append("watcher")), LONG_TICKS)
+    host.parts.feeds.poll(EventsCall(position, ALL, lambda: order.append("watcher")), LONG_TICKS)
     command = encode_command(bytes((PUT,)), [KEY], [b""])
     host.write(world.group, WriteRequest(Writer(), 0, command), LONG_TICKS)
     world.until(lambda: len(order) == 2)
@@ -225,14 +225,14 @@ def test_a_large_entry_that_does_not_fit_after_events_of_another_partition_is_no
     for group in keys:
         enable = encode_retention(RetentionCommand(is_enabled=True))
         write(group, OperationKind.HISTORY, b"", [enable])
-    after = member.host.feeds.revisions(keys)
+    after = member.host.parts.feeds.revisions(keys)
     write(small, PUT, keys[small], [bytes(500_000)])
     write(large, PUT, keys[large], [bytes(1_000_000)] * 4)
     write(large, PUT, keys[large], [b"last"])
     counts = []
     for _ in range(3):
         call = EventsCall(after, ALL, lambda: None)
-        member.host.feeds.poll(call, 0)
+        member.host.parts.feeds.poll(call, 0)
         after = {group: each.through for group, each in zip(after, call.response, strict=True)}
         counts += [len(decode_events(data).keys) for each in call.response for data in each.events]
     assert counts == [1, 4, 1]

@@ -39,7 +39,7 @@ def watch(
 
 
 def feeds_of_leader(world: WatchWorld) -> PartitionFeeds:
-    return world.members[world.leader].host.feeds
+    return world.members[world.leader].host.parts.feeds
 
 
 def answered(calls: list[RecordedPoll]) -> int:

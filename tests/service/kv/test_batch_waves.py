@@ -99,7 +99,7 @@ async def test_a_denial_names_positions_in_the_whole_command(world: World) -> No
     access = Access(1, [Role("one", write=(allowed,))], [User("ada", ("one",))])
     keys = [other if place in (3, 2900) else allowed for place in range(3000)]
     body = command(OperationKind.CHANGE, keys, encode_change(Mutation(Action.PUT, b"v")))
-    world.members[ME].host.follower_reads.has_map_as_of(world.now_s())
+    world.members[ME].host.parts.follower_reads.has_map_as_of(world.now_s())
     world.tick(2)
     (answer,), turns = await submit_in_waves(world, WRITE, [body], access.rights_of("ada"))
     assert (answer.status, decode_positions(answer.result)) == (SectionStatus.DENIED, (3, 2900))

@@ -54,7 +54,7 @@ class Node:
 
     @property
     def parked(self) -> int:
-        return len(self.world.members[ME].host.feeds)
+        return len(self.world.members[ME].host.parts.feeds)
 
     async def poll(self, *, caller: str = "[::1]:1", **fields: Any) -> pb.EventsResponse:
         request = pb.EventsRequest(**{"partition_ids": [0], **fields})
@@ -99,7 +99,7 @@ async def test_a_cancelled_call_does_not_stay_parked(node: Node) -> None:
     call.cancel()
     await asyncio.gather(call, return_exceptions=True)
     assert node.parked == 0
-    assert not node.world.members[ME].host.feeds.parked
+    assert not node.world.members[ME].host.parts.feeds.parked
 
 
 async def test_one_connection_cannot_use_up_the_limit_of_waiting_calls(

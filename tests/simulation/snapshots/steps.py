@@ -32,7 +32,7 @@ def attempts(program: Program) -> int:
 
 def open_snapshots(stage: Stage) -> int:
     """Returns the highest number of open snapshots on any node."""
-    return max(len(node.host.cluster_snapshots) for node in stage.cluster.nodes)
+    return max(len(node.host.parts.cluster_snapshots) for node in stage.cluster.nodes)
 
 
 async def read_snapshot(kv: AsyncClient, timeout_s: float = 20.0) -> dict[str, str]:

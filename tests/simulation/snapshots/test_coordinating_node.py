@@ -110,7 +110,7 @@ def test_a_coordinator_that_dies_during_the_pause_delays_writes_for_under_a_seco
     elsewhere = next(each for each in range(4) if stage.leader(each) is not victim)
     writer = Writer(stage, elsewhere)
     reader.start(take_on_first_leader(reader))
-    stage.until(lambda: len(stage.leader(elsewhere).host.cluster_snapshots))
+    stage.until(lambda: len(stage.leader(elsewhere).host.parts.cluster_snapshots))
     victim.crash()
     assert max(writer.during(1.0)) < 0.6
     assert not open_snapshots(stage)

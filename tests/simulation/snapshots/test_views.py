@@ -222,7 +222,7 @@ def test_views_stay_open_only_while_their_client_is_alive(stage: Stage) -> None:
 def test_views_close_at_their_maximum_age(stage: Stage, is_read: bool) -> None:
     program, node = stage.program(), stage.leader(0)
     snap = open_outdated_snapshot(program)
-    (snapshot,) = node.host.cluster_snapshots._snapshots.values()
+    (snapshot,) = node.host.parts.cluster_snapshots._snapshots.values()
     snapshot.began_s -= AGE_S_MAX - 60
     stage.wait(0.1)
     if is_read:

@@ -46,9 +46,9 @@ class BoundedHosts(Checker):
             raise self._violation(node, "more requests have left than had entered")
         if admission.bytes > max(limits.bytes_max, _BATCH_BYTES_MAX):
             raise self._violation(node, f"{admission.bytes} bytes of requests are under way")
-        if host.scrubber.hashing > HASH_JOBS_MAX:
-            raise self._violation(node, f"{host.scrubber.hashing} views of scrubs are open")
-        waiting = host.pipeline.waiting
+        if host.parts.scrubber.hashing > HASH_JOBS_MAX:
+            raise self._violation(node, f"{host.parts.scrubber.hashing} views of scrubs are open")
+        waiting = host.parts.pipeline.waiting
         if waiting > _BUNDLES_PER_GROUP_MAX * len(host.replicas):
             raise self._violation(node, f"{waiting} bundles wait for the disk")
 
@@ -69,7 +69,7 @@ class BoundedHosts(Checker):
             counts = {
                 "requests": host.admission.requests,
                 "bytes of requests": host.admission.bytes,
-                "bundles on their way to the disk": host.pipeline.waiting,
+                "bundles on their way to the disk": host.parts.pipeline.waiting,
             }
             for group, replica in host.replicas.items():
                 waiting = len(replica.waiting_reads) + len(replica.waiting_writes)

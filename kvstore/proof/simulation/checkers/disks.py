@@ -122,7 +122,7 @@ class DiskLogTracker(Checker):
         self._logs.setdefault(me, {})
         self._seen[me] = {}
         written = self._written[me] = []
-        pipeline = node.host.pipeline
+        pipeline = node.host.parts.pipeline
         # Intercept the writes to the commit log, because only the log itself can be trusted.
         pipeline._log = _RecordingLog(pipeline._log, written)
         self.on_round(node)

@@ -53,7 +53,7 @@ class SnapshotInterrupter:
                 continue
             self._count_resumed(node)
             # The first chunk of a resumable stream is empty.
-            streams = node.host.receiver.streams
+            streams = node.host.parts.receiver.streams
             groups = [group for group, stream in streams.items() if stream.expected > 1]
             if groups and node.name not in self._last and self._random.random() < _INTERRUPT_SHARE:
                 self._interrupt(node, self._random.choice(groups))
@@ -62,7 +62,7 @@ class SnapshotInterrupter:
         if node.name not in self._last:
             return
         kind, before, resumed = self._last[node.name]
-        receiver = node.host.receiver
+        receiver = node.host.parts.receiver
         if receiver.resumed > (resumed if receiver is before else 0):
             self.counts[f"resumed after {kind}"] += 1
             del self._last[node.name]
@@ -70,7 +70,7 @@ class SnapshotInterrupter:
             del self._last[node.name]
 
     def _interrupt(self, node: SimulatedNode, group: GroupId) -> None:
-        kind, receiver = self._random.choice(INTERRUPTION_KINDS), node.host.receiver
+        kind, receiver = self._random.choice(INTERRUPTION_KINDS), node.host.parts.receiver
         sender = self._leader_of(group)
         if sender is None:
             return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
 from typing import TypeVar
 
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
@@ -162,8 +163,8 @@ class FakeHost:
         contacts = PeerContacts(ONE, (), 1)
         self.admission = Admission(ONE, contacts, AdmissionLimits(), self.config)
         worker = NoWorker()
-        self.pipeline = LogPipeline(log, worker, lambda _pending: None, lambda _problem: None)
-        self.scrubber = FakeScrubber()
+        pipeline = LogPipeline(log, worker, lambda _pending: None, lambda _problem: None)
+        self.parts = SimpleNamespace(pipeline=pipeline, scrubber=FakeScrubber())
 
 
 class FakeNode:

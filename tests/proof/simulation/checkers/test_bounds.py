@@ -86,7 +86,7 @@ def admitted(node: FakeNode) -> None:
 
 
 def bundle_in_flight(node: FakeNode) -> None:
-    node.host.pipeline._pending.append(None)  # type: ignore[arg-type]
+    node.host.parts.pipeline._pending.append(None)  # type: ignore[arg-type]
 
 
 def read_that_waits(node: FakeNode) -> None:
@@ -126,7 +126,7 @@ def test_request_bytes_above_the_admission_limit_are_found() -> None:
 
 def test_an_unbounded_disk_write_queue_is_found() -> None:
     node = FakeNode()
-    node.host.pipeline._pending.extend([None] * 5000)  # type: ignore[list-item]
+    node.host.parts.pipeline._pending.extend([None] * 5000)  # type: ignore[list-item]
     with pytest.raises(Violation, match="5000 bundles wait for the disk"):
         BoundedHosts().on_round(node)
 
@@ -141,9 +141,9 @@ def test_a_log_cache_above_its_limit_is_found() -> None:
 
 def test_too_many_open_scrub_views_are_found() -> None:
     node = FakeNode()
-    node.host.scrubber.hashing = HASH_JOBS_MAX
+    node.host.parts.scrubber.hashing = HASH_JOBS_MAX
     BoundedHosts().on_round(node)
-    node.host.scrubber.hashing += 1
+    node.host.parts.scrubber.hashing += 1
     with pytest.raises(Violation, match="17 views of scrubs are open"):
         BoundedHosts().on_round(node)
 

@@ -33,7 +33,9 @@ class Group:
 
     def write(self, me: ReplicaId, *, term: int = 2) -> None:
         payload = encode_entries([LOG[0], entry(2, term)])
-        self.nodes[me].host.pipeline._log.append([LogRecord(GROUP, RecordKind.ENTRIES, payload)])
+        self.nodes[me].host.parts.pipeline._log.append(
+            [LogRecord(GROUP, RecordKind.ENTRIES, payload)]
+        )
 
     def round(self, me: ReplicaId, *, commit: int = 0, applied: int = 0) -> None:
         core = self.nodes[me].core

@@ -37,7 +37,7 @@ class Setup:
     def write(self, place: int) -> None:
         """Writes the entries from that list position on, through the log pipeline."""
         payload = encode_entries(self.node.log.stored[place:])
-        self.node.host.pipeline._log.append([LogRecord(GROUP, RecordKind.ENTRIES, payload)])
+        self.node.host.parts.pipeline._log.append([LogRecord(GROUP, RecordKind.ENTRIES, payload)])
 
     def send(self, message: Message) -> None:
         self.checker.on_send(self.node, message.to, [(GROUP, message)])
