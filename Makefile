@@ -260,6 +260,8 @@ check: $(READY_DEV) ## Check lint, types, import rules, generated code, generate
 	$(BIN)/lint-imports
 	$(BIN)/python tools/generate_proto.py --check
 	$(BIN)/python -m tools.generate_api_docs --check
+	$(BIN)/python -m tools.generate_commands_page --check
+	$(BIN)/python -m tools.generate_limits_page --check
 	$(BIN)/python -m tools.generate_metrics_page --check
 	$(BIN)/python -m tools.generate_redis_page --check
 	$(BIN)/python -m tools.generate_settings_page --check
@@ -272,8 +274,10 @@ format: $(READY_DEV) ## Format the code
 proto: $(READY_DEV) ## Generate kvstore/generated from proto/
 	$(BIN)/python tools/generate_proto.py
 
-docs: $(READY_DEV) ## Generate the sync client, docs/reference/api.md, docs/reference/redis-commands.md and the tables of metrics and settings
+docs: $(READY_DEV) ## Generate the sync client, and the reference of the API, commands, limits, metrics and settings
 	$(BIN)/python -m tools.generate_api_docs
+	$(BIN)/python -m tools.generate_commands_page
+	$(BIN)/python -m tools.generate_limits_page
 	$(BIN)/python -m tools.generate_metrics_page
 	$(BIN)/python -m tools.generate_redis_page
 	$(BIN)/python -m tools.generate_settings_page

@@ -96,8 +96,8 @@ def test_there_is_a_command(kind):
     assert name in COMMANDS, f"add {name} to COMMANDS in cli/commands.py"
     assert name in " ".join(HELP_SECTIONS.values()).split(), f"add {name} to HELP_SECTIONS"
     assert parser_of(name).get_default("operation") is kind
-    is_documented = has_line("docs/reference/cli.md", rf"^\| `kvstore {name} .*{result_name(kind)}")
-    assert is_documented, f"add {name} to the table in docs/reference/cli.md"
+    is_documented = re.search(rf'JSON: .*"{result_name(kind)}"', parser_of(name).format_help())
+    assert is_documented, f"end the help of {name} with the fields of its JSON"
 
 
 @each_write

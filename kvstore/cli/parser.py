@@ -158,9 +158,24 @@ class Parser(argparse.ArgumentParser):
 
     def format_help(self) -> str:
         """Returns the help text, with a usage line that does not list the options."""
-        names = [_placeholder(each) for each in self._actions if not each.option_strings]
-        self.usage = " ".join([self.prog, "[options]", *names]).replace("%", "%%")
+        self.usage = self.usage_line().replace("%", "%%")
         return super().format_help()
+
+    def usage_line(self) -> str:
+        """Returns the command with its positional arguments."""
+        names = [_placeholder(each) for each in self._actions if not each.option_strings]
+        return " ".join([self.prog, "[options]", *names])
+
+    def own_arguments(self) -> list[tuple[str, str]]:
+        """Returns the spelling and the help of each argument that not all commands share."""
+        formatter, found = _HelpFormatter(self.prog), []
+        for action in self._actions:
+            is_shared = action.dest == "help" or action.dest.startswith("shared_")
+            if not is_shared and action.help not in (None, argparse.SUPPRESS):
+                value = _placeholder(action) if action.nargs != 0 else ""
+                spelling = f"{', '.join(action.option_strings)} {value}".strip()
+                found.append((spelling, formatter._expand_help(action)))
+        return found
 
     def error(self, message: str) -> NoReturn:
         """Raises ConfigurationError, where argparse would exit."""

@@ -52,6 +52,19 @@ def add_shell(parser: Parser) -> None:
       kvstore shell --timing
       kvstore shell --output json --no-history
       printf 'put a 1\\nget a\\n' | kvstore shell --strict
+
+    The shell runs every command except serve and shell, and expands nothing. A VALUE cannot be -,
+    because standard input holds the commands. Type "help" for the commands, "timing on" for their
+    durations, and "exit" or "quit" to leave. A write that Ctrl-C interrupts may have been applied.
+    In a pipe, Ctrl-C ends the shell too.
+
+    All commands form one session for session reads. The shell's own --endpoints, --timeout and
+    --output apply to all of them. A command that names other endpoints or another timeout gets its
+    own connection.
+
+    A file of commands may be in UTF-8, or in UTF-16 with a byte-order mark. The history keeps the
+    last 1,000 lines typed at a terminal, values included. XDG_STATE_HOME defaults to
+    ~/.local/state.
     """
     parser.switch("--strict", "End at the first failure, with its exit code.")
     parser.switch("--timing", "Print on standard error how long each command took.")

@@ -229,19 +229,8 @@ def test_every_command_has_help_and_examples(command: Command, name: str) -> Non
     assert re.search(f"examples:\n +kvstore {name}", text) or "  kvstore serve" in text
 
 
-COMMAND_PAGES = (
-    "reference/cli.md",
-    "use/redis.md",
-    "use/http.md",
-    "operate/running-nodes.md",
-    "reference/settings.md",
-    "reference/proving.md",
-)
-
-
 def test_every_option_of_every_command_is_documented(command: Command) -> None:
-    docs = Path(__file__).parents[2] / "docs"
-    document = "".join((docs / page).read_text() for page in COMMAND_PAGES)
+    document = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
     for name in NAMES:
         assert f"kvstore {name}" in document
         text = command(*name.split(), "--help").out.decode()

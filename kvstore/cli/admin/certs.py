@@ -31,6 +31,8 @@ def add_create(parser: Parser) -> None:
     examples:
       kvstore certs create certs --nodes n1,n2,n3 --hosts 10.0.0.1,10.0.0.2,10.0.0.3
       kvstore certs create certs --users ada
+
+    The certificate of a node always includes localhost, 127.0.0.1, ::1 and the node's name.
     """
     parser.add_argument("folder", metavar="DIR", type=Path, help="The folder of the certificates.")
     parser.option("--nodes NAME,…", "Names of nodes, as in --node-id.")

@@ -80,6 +80,48 @@ def add_status(parser: Parser) -> None:
       kvstore status --wait
       kvstore status --output table
       kvstore status --output json | jq '.partitions[] | select(.leader == null)'
+
+    The cluster is healthy if all nodes responded and every partition has a leader. The exit code is
+    0 if any node responds, unless you give --check.
+
+    --check exits with code 1 if:
+      a node is down, rejoining, full or unfit, or a link between nodes is faulty
+      a partition or the meta group has no leader
+      a partition has yet to get all its replicas, as after kvstore configure or recover
+      the nodes differ in their TLS or --auth settings
+      a node has a warning, or has recently replaced damaged data
+
+    Hot partitions, moving partitions and an upgrade in progress do not fail --check. Nor does a
+    cluster that was created with fewer nodes than replicas, or that would stop with one zone.
+
+    --wait reports on standard error what is missing, and returns when:
+      every node responds, reaches the other nodes, and has enough disk space for writes
+      every replica has applied what was committed a second earlier
+      every partition has its replicas, they all vote, and no membership change is in progress
+      with three replicas or more, the cluster survives the loss of any one node
+
+    --wait does not wait for a join, a drain or rebalancing, which kvstore rebalance status follows.
+    To limit the wait, run it under the timeout command of your system.
+
+    The full output also has the size of each node's commit log (log_mib), its free disk space
+    (free_mib), the age of its last scrub (last_scrub), and whether its build is compiled or
+    interpreted (form). Notes name nodes that run an older release or differ in their security
+    settings, why a node does not respond or a partition cannot move, and each read-only prefix with
+    the command that lifts it. They also name the hottest keys of a partition that serves more than
+    four times the average.
+
+    JSON: {"cluster_id", "epoch", "level", "healthy", "survival": {"summary", "unavailable",
+    "critical_nodes", "critical_zones"}, "security": {"tls", "auth", "summary", "warnings"},
+    "waiting": […], "hot_spots": [{"partition", "share", "keys", "advice"}], "read_only":
+    [{"prefix", "owner", "reason"}], "nodes": […], "meta": {…}, "partitions": […]}. The critical
+    nodes and zones map names to the partitions, or "meta", that would stop with them.
+
+    The fields of a partition include "reads_per_s", "writes_per_s", "bytes_per_s" and
+    "pending_voters". Those of a node include "leads", "log_bytes", "free_bytes",
+    "log_write_ms_max", "loop_lag_ms_max", "round_ms_max", "scrubs", "scrub_mismatches",
+    "scrub_age_s", "rebuilds", "form", "tls" and "auth". A node's "level" is the highest feature
+    level of its release, and "open_transactions" counts the transactions that lock keys in the
+    partitions that it leads.
     """
     parser.switch("--check", "Exit with code 1 if anything is wrong, and say what.")
     parser.switch(
@@ -269,6 +311,12 @@ def add_gather(parser: Parser) -> None:
     examples:
       kvstore leaders gather n1
       kvstore leaders gather eu-west-1a --timeout 30s
+
+    Gathered leaders save messages, disk syncs and the CPU time of the other nodes. After exit code
+    3, the message names the nodes that may hold the leaders up. The leader of the meta group does
+    not move.
+
+    JSON: {"settled", "nodes": {"n1": {"leads", "preferred"}, …}, "unsettled": […]}.
     """
     parser.add_argument("node", metavar="NAME", help="The name of a node, or else of a zone.")
     parser.set_defaults(run=_gather)
@@ -287,6 +335,13 @@ def add_spread(parser: Parser) -> None:
     examples:
       kvstore leaders spread
       kvstore leaders spread --output table
+
+    A partition is hot if it did at least twice its share, and a tenth of all operations, in the
+    last minute or two. kvstore status says when this command would help. The cluster does not
+    separate hot partitions automatically, because a change of leader ends consistent scans, and
+    load comes and goes.
+
+    The command prints the same JSON as kvstore leaders gather.
     """
     parser.set_defaults(run=_spread)
 
@@ -376,6 +431,16 @@ def add_scrub(parser: Parser) -> None:
       kvstore scrub
       kvstore scrub --partition 3 --partition 4 --output table
       kvstore scrub --output json | jq '.partitions[] | select(.verdict != "agreed")'
+
+    The command also compares the meta group. Nodes run the same comparison in the background, but
+    the command reads faster, at up to 8 MiB/s. It needs the rights of an admin, and exits with code
+    5 without them.
+
+    The verdict "agreed" gives exit code 0, "diverged" and "undecided" give 1, and "partial" and
+    "unavailable" give 3. After "undecided", no node stops using its data.
+
+    JSON: {"agreed", "partitions": [{"partition", "index", "verdict", "problem", "replicas":
+    [{"node", "replica", "finding", "hash"}]}]}.
     """
     text = "Compare only this partition; may be repeated."
     parser.option("--partition N", text, integer(), action="append")

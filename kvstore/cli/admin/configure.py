@@ -23,6 +23,8 @@ def add_configure(parser: Parser) -> None:
       kvstore configure
       kvstore configure --replicas 5
       kvstore configure --value-bytes-max 8MiB
+
+    JSON: {"partitions", "replicas", "key_bytes_max", "value_bytes_max"}.
     """
     parser.option(
         "--replicas N", "Copies of each partition: up to 7, at most one per node.", integer(1)

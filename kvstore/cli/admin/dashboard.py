@@ -30,6 +30,8 @@ def add_dashboard(parser: Parser) -> None:
       kvstore dashboard
       kvstore dashboard --endpoints 10.0.0.1:7001 --listen 127.0.0.1:8080
       kvstore dashboard --allow-changes
+
+    JSON: {"address"}.
     """
     text = "Where to serve the page. [default: 127.0.0.1:7070, or the next free port]"
     parser.option("--listen HOST:PORT", text)

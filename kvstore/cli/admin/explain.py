@@ -22,6 +22,8 @@ def add_locate(parser: Parser) -> None:
     examples:
       kvstore locate greeting
       kvstore locate greeting --output json
+
+    JSON: {"key", "partition", "leader", "replicas"}. The leader may be null.
     """
     parser.add_argument("key", metavar="KEY", type=argument_bytes, help="Which key.")
     parser.set_defaults(run=_locate)
@@ -50,6 +52,16 @@ def add_explain(parser: Parser) -> None:
       kvstore explain greeting
       kvstore explain 'user/{42}/name' --output table
       kvstore explain greeting --token "$TOKEN" --max-staleness 5s --output json
+
+    For each level, the command says whether a node could answer "now", "not now" or "perhaps". The
+    exit code is 0 if any node responded.
+
+    JSON: {"key", "tag", "hash", "partition", "partitions", "range": {"first", "last"}, "leader",
+    "term", "commit_index", "replicas": [{"node", "address", "role", "applied_index", "lag",
+    "problem"}], "reads": {"linearizable": {"asks", "ready", "why"}, "session": …, "stale": …},
+    "held_by"}. If a transaction over several partitions has locked the key, "held_by" is
+    {"transaction", "since_s", "home"}, where "home" is the partition that decides it. "ready" is
+    null for perhaps. Hashes are strings, because many JSON parsers round large numbers.
     """
     parser.add_argument("key", metavar="KEY", type=argument_bytes, help="Which key.")
     text = "For session reads: the session token of a receipt, which records what was seen."

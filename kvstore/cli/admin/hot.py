@@ -26,6 +26,17 @@ def add_hot(parser: Parser) -> None:
       kvstore hot
       kvstore hot --by writes --limit 20 --output table
       kvstore hot --by bytes --output json
+
+    A busy node samples one in 64 operations. Scans do not count, nor do the polls of a Redis
+    gateway or reads from a client's near cache.
+
+    what helps:
+      one key is read often               use a near cache, or session or stale reads
+      one key is written often            write it less often, or split it into several keys
+      many hot keys share a hash tag      use finer hash tags
+      hot partitions share a leader       run kvstore leaders spread
+
+    JSON: {"by", "keys": [{"key", "partition", "per_s", "share"}]}.
     """
     add_ranking_option(parser, "What to rank keys by.")
     parser.option("--limit N", "How many keys: up to 64.", integer(), default=10)

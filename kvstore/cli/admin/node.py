@@ -31,6 +31,8 @@ def add_ok_to_stop(parser: Parser) -> None:
       kvstore node ok-to-stop n2 --wait && systemctl restart kvstore
       kvstore node ok-to-stop n2 n5
       kvstore node ok-to-stop --zone eu-west-1a
+
+    JSON: {"ok", "nodes", "would_stop", "reasons"}.
     """
     parser.add_argument("nodes", metavar="NODE", nargs="*", help="The nodes to stop together.")
     parser.option(
@@ -77,6 +79,12 @@ def add_drain(parser: Parser) -> None:
     examples:
       kvstore node drain n4 --wait
       kvstore node drain n4 --dry-run
+
+    A refusal has exit code 5. Without --wait, the command starts the drain and returns. With
+    --wait, it shows the progress and an estimate of the remaining time, and the drain continues
+    after Ctrl-C.
+
+    JSON: {"node", "partitions", "empty", "dry_run"}.
     """
     _add_node(parser)
     parser.switch(
@@ -121,6 +129,8 @@ def add_undrain(parser: Parser) -> None:
 
     examples:
       kvstore node undrain n4
+
+    JSON: {"node"}.
     """
     _add_node(parser)
     parser.set_defaults(run=_undrain)
@@ -140,6 +150,8 @@ def add_remove(parser: Parser) -> None:
     examples:
       kvstore node remove n4
       kvstore node remove n4 --dead
+
+    JSON: {"node"}.
     """
     _add_node(parser)
     text = "The node will not come back. Other nodes take over its partitions first."

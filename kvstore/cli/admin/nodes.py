@@ -46,6 +46,13 @@ def add_nodes(parser: Parser) -> None:
       kvstore nodes
       kvstore nodes --output table
       kvstore nodes --output json | jq -r '.nodes[] | select(.state == "silent") | .node'
+
+    The command waits up to --timeout for a leader of the meta group. In the simple format, a node
+    that blocks a move has waits_for=see-note, and standard error gives the reason.
+
+    JSON: {"nodes": [{"node", "address", "state", "leaders", "data_bytes", "zone", "weight",
+    "is_draining", "votes", "partitions", "coming", "silent_s", "waiting"}], "settled", "paused",
+    "moves", "waiting"}.
     """
     parser.set_defaults(run=_nodes)
 
@@ -166,6 +173,10 @@ def add_status(parser: Parser) -> None:
     examples:
       kvstore rebalance status
       until kvstore rebalance status; do sleep 5; done
+
+    The command waits up to --timeout for a leader of the meta group.
+
+    JSON: {"settled", "paused", "moves", "waiting"}.
     """
     parser.set_defaults(run=_status)
 
@@ -234,6 +245,8 @@ def add_pause(parser: Parser) -> None:
 
     examples:
       kvstore rebalance pause
+
+    JSON: {"paused"}.
     """
     parser.set_defaults(run=lambda options, _args: _pause_or_resume(options, "pause", "is paused"))
 
@@ -243,6 +256,8 @@ def add_resume(parser: Parser) -> None:
 
     examples:
       kvstore rebalance resume
+
+    JSON: {"paused"}.
     """
     parser.set_defaults(
         run=lambda options, _args: _pause_or_resume(options, "resume", "has resumed")

@@ -55,6 +55,17 @@ def add_recover(parser: Parser) -> None:
       kvstore recover --lost n2,n3 --dry-run --backup survivors.backup
       kvstore recover --lost n2,n3
       kvstore recover --rolled-back --yes
+
+    If no survivor knows a lost node by name, give its address to --lost. --backup needs the right
+    to read all keys.
+
+    The exit code is 5 if a node in --lost responds, or if every Raft group still has a majority. It
+    is 3 if a node that is not in --lost does not respond within --timeout.
+
+    JSON: {"recovered", "changed", "nodes", "lost", "complete", "at_risk", "empty", "copies":
+    [{"partition", "node", "term", "index", "age_s"}], "tokens_revoked", "partial_transactions":
+    [{"name", "partition", "key", "certain"}]}. The partitions in "complete" lose nothing, those in
+    "at_risk" may lose their latest writes, and those in "empty" lose everything.
     """
     text = "The nodes whose data are gone. They must never run with those data again."
     parser.add_argument("--lost", metavar="NODE,…", type=split_list, help=text)

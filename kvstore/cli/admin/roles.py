@@ -26,6 +26,8 @@ def add_set(parser: Parser) -> None:
       kvstore role set app --read app/ --write app/
       kvstore role set reports --read app/ --read web/
       kvstore role set root --read-all --write-all --admin
+
+    JSON: {"role"}.
     """
     add_name(parser, "role", "A name of letters, digits, '.', '_', '@' and '-'.")
     for right, doing in (("read", "reading"), ("write", "writing")):
@@ -54,6 +56,10 @@ def add_remove(parser: Parser) -> None:
 
     examples:
       kvstore role remove app
+
+    The exit code is 5 if there is no such role.
+
+    JSON: {"role"}.
     """
     add_name(parser, "role", "Which role.")
     parser.set_defaults(run=_remove)
@@ -72,6 +78,8 @@ def add_list(parser: Parser) -> None:
     examples:
       kvstore role list
       kvstore role list --output json
+
+    JSON: {"roles": [{"role", "read", "write", "admin"}]}.
     """
     parser.set_defaults(run=_list)
 

@@ -30,6 +30,11 @@ def add_user_add(parser: Parser) -> None:
 
     examples:
       kvstore user add alice
+
+    Like all changes of users and roles, the command can be repeated, returns when all reachable
+    nodes have applied the change, and confirms it on standard error.
+
+    JSON: {"user"}.
     """
     add_name(parser, "user", "A name of letters, digits, '.', '_', '@' and '-'.")
     parser.set_defaults(run=_add)
@@ -45,6 +50,10 @@ def add_remove(parser: Parser) -> None:
 
     examples:
       kvstore user remove alice
+
+    The exit code is 5 if there is no such user.
+
+    JSON: {"user"}.
     """
     add_name(parser, "user", "Which user.")
     parser.set_defaults(run=_remove)
@@ -65,6 +74,8 @@ def add_list(parser: Parser) -> None:
     examples:
       kvstore user list
       kvstore user list --output table
+
+    JSON: {"users": [{"user", "roles", "tokens"}]}.
     """
     parser.set_defaults(run=_list)
 
@@ -96,6 +107,10 @@ def add_token(parser: Parser) -> None:
       kvstore user token alice > new.token && mv new.token alice.token
       kvstore user token alice --revoke-others > new.token && mv new.token alice.token
       kvstore user token alice --revoke 0123456789abcdef
+
+    With --revoke, the exit code is 5 if there is nothing to revoke.
+
+    JSON: {"user", "token"}.
     """
     add_name(parser, "user", "Which user.")
     parser.switch("--revoke-others", "Revoke all earlier tokens of the user.")
@@ -149,6 +164,8 @@ def add_grant(parser: Parser) -> None:
 
     examples:
       kvstore user grant alice app
+
+    JSON: {"user", "role"}.
     """
     _add_user_and_role(parser)
     parser.set_defaults(run=_grant)
@@ -167,6 +184,10 @@ def add_revoke(parser: Parser) -> None:
 
     examples:
       kvstore user revoke alice app
+
+    The exit code is 5 if the user does not have the role.
+
+    JSON: {"user", "role"}.
     """
     _add_user_and_role(parser)
     parser.set_defaults(run=_revoke)

@@ -43,6 +43,23 @@ def add_backup(parser: Parser) -> None:
       kvstore backup - | ssh archive 'cat > monday.backup'
       kvstore backup s3://backups/monday.backup
       kvstore backup --continuous s3://backups/shop --keep 30d
+
+    The backup starts over if a leader fails, or sends nothing for ten seconds (or for --timeout, if
+    that is longer). After five restarts it exits with code 3. It exits with code 5 if a node keeps
+    refusing because it is sending too many other backups.
+
+    The command replaces a FILE.partial that a killed command has left, and exits with code 2 while
+    another command is writing it. --force keeps the mode of FILE. --compress shrinks text to about
+    a third, and takes about twice as long. With --per-partition, output to a pipe is buffered one
+    partition at a time.
+
+    A continuous backup is always compressed, and --keep needs a unit. SIGTERM ends it with exit
+    code 0. Exit code 2 means that the directory has another writer, or the backup of another
+    cluster.
+
+    JSON: {"file", "cluster_id", "written_by", "taken", "records", "snapshot", "has_users",
+    "partitions": [{"partition", "applied_index", "revision", "records"}], "file_hash", "bytes",
+    "seconds"}.
     """
     parser.add_argument("file", metavar="FILE", type=parse_location)
     parser.switch("--force", "Replace FILE if it exists.")
@@ -134,6 +151,28 @@ def add_restore(parser: Parser) -> None:
       ssh archive 'cat monday.backup' | kvstore restore -
       kvstore restore s3://backups/shop --list
       kvstore restore s3://backups/shop --at '2026-12-26 14:02:59' --prefix redis/0/ --replace
+
+    FILE may be a pipe or -, and may be compressed with gzip or xz. The command then copies it to a
+    temporary file first. A restore from S3, from a directory or of a prefix needs room in TMPDIR
+    for up to three times the uncompressed data.
+
+    For a directory, --list shows the times that can be restored and the gaps between them. --check
+    without --at does the same after reading every file.
+
+    --replace without --prefix covers all keys. Neither option restores users. Both refuse the keys
+    of a standby, and a prefix that covers only a part of a large Redis collection. --missing-in can
+    be repeated after an interruption. To abandon an interrupted restore, delete the cluster's data.
+
+    exit codes:
+      1  --check: FILE is damaged or truncated; --verify: the cluster differs from FILE
+      2  FILE is not a backup or has a newer format; --at is in a gap, or needs a damaged file
+      5  a key prevents the restore, and is named; --resume found other data in the cluster
+
+    JSON: {"records", "put", "seconds", "records_per_second", "contents_hash", "verified", "users",
+    "roles"}, where the last two count what the restore added. --check prints the JSON of kvstore
+    backup, with "contents_hash" instead of "seconds". --list prints lines of {"kind", "from", "to",
+    "reason"}. --missing-in prints {"put", "kept", "overwritten", "deleted"}, and --prefix and
+    --replace print {"added", "overwritten", "deleted", "kept"}.
     """
     parser.add_argument("file", metavar="FILE", type=parse_location)
     parser.switch("--list", "Only show which times of a continuous backup can be restored.")

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvstore.backup.file_io import STDIO, errors_with_path, is_standard_output, is_stream
+from kvstore.cli.files.import_rules import IMPORT_RULES
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.progress import progress
@@ -60,6 +61,7 @@ def add_import(parser: Parser) -> None:
       kvstore import redis://10.0.0.5:6379
       kvstore import rediss://reader@cache.example.com --prefix cache/ --verify
     """
+    parser.epilog = f"{parser.epilog}\n\n{IMPORT_RULES}"
     parser.add_argument("file", metavar="FILE", type=_path_or_url)
     _add_layout(parser, (*_FORMATS, "etcd", "consul"))
     for flag, quotes, text in (
@@ -99,6 +101,26 @@ def add_export(parser: Parser) -> None:
       kvstore export cities.csv --prefix city/ --key 'city/{country}/{name}'
       kvstore export prices.csv --delimiter ';' --encoding utf-8-sig --spreadsheet
       kvstore export - | kvstore import - --endpoints 10.0.0.9:7001
+
+    With --key but no --value, each value must be a JSON object. Its fields become the row, together
+    with those fields of the --key template that the object lacks. CSV and TSV get a column for each
+    field that occurs. If you import such a file again, numbers come back as text, and missing
+    fields as empty text.
+
+    In CSV and TSV, bytes that are not UTF-8 appear as {"base64": "…"}. A file without a header
+    holds no TTLs. --spreadsheet puts an apostrophe before each cell that begins with =, +, - or @,
+    except before negative numbers.
+
+    Parquet needs the extra parquet, and room in TMPDIR for the rows until their types are known.
+    The columns key and value are strings, or binary if one of their cells is not UTF-8. With --key
+    alone, each field becomes a column of booleans, integers, floats or strings. Nested values
+    become JSON text, which an import brings back as text, and missing fields come back as null.
+
+    A new FILE has mode 600, an existing one keeps its mode, and a symbolic link is followed. FILE
+    may also be a device or a pipe. Without a snapshot, the export may hold only a part of a
+    transaction or of a large Redis collection. Exports and imports leave out the state of a mirror.
+
+    JSON: {"records", "seconds", "records_per_second"}.
     """
     parser.add_argument("file", metavar="FILE", type=Path)
     _add_layout(parser, _FORMATS)

@@ -28,6 +28,22 @@ def add_history(parser: Parser) -> None:
       kvstore history --all --since 14:00 --limit 20 --output table
       kvstore history config/db --backup s3://backups/shop
       docker compose exec backup kvstore history config/db
+
+    If the backup is running, the command first waits until the backup has the latest writes. An
+    added, shortened or removed TTL appears as a put. The kinds "was" and "absent" give a state
+    whose cause lies before the listed times, or in a damaged file.
+
+    Standard error names the times that the backup covers, and each gap and damaged file on the way.
+    It warns if the backup has stopped, or belongs to another cluster. A time that the backup does
+    not cover gives exit code 2.
+
+    The backup has no index, so the command reads it backwards. For a prefix, or a key with a TTL, a
+    change is printed only once the key's previous state is found, at the latest in the previous
+    full copy. To stay fast, history KEY --limit N shows an expiry as deleted if the key's last
+    write lies more than 500 recorded states earlier.
+
+    JSON: {"time", "kind", "revision", "key", "value"} for each change, or with --summary {"time",
+    "added", "changed", "deleted", "expired"} for each time.
     """
     _add_keys(parser)
     parser.option(
@@ -69,6 +85,13 @@ def add_undo(parser: Parser) -> None:
       kvstore undo --prefix redis/0/ --since '10m ago' --yes
       kvstore undo --prefix imported/ --since 10m --delete-expiring
       docker compose exec backup kvstore undo config/db --since 10m
+
+    The plan goes to standard error. The last line says "undone", "partly undone" or "perhaps partly
+    undone" with the numbers of keys, or that nothing was undone. The exit code is 2 for a time that
+    the backup does not cover, and 5 if only kvstore restore --replace can help.
+
+    JSON: {"restored", "deleted", "unchanged", "changed_later", "left_to_expire",
+    "left_with_longer_ttl", "dry_run", "skipped_keys"}.
     """
     _add_keys(parser)
     text = "When the mistake began: 14:02, 10m, or a time from kvstore history. Required."

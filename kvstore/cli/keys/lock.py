@@ -36,6 +36,19 @@ def add_lock(parser: Parser) -> None:
     examples:
       kvstore lock nightly --no-wait -- ./report.sh
       kvstore lock migration --ttl 30s -- python manage.py migrate
+
+    The lock excludes only jobs that overlap. A job that ends quickly may run again on a machine
+    whose cron fires later.
+
+    If the machine freezes or is cut off, the lock expires after --ttl, and another machine may
+    start the job while the first still runs. To keep the first job from writing, pass
+    Fence(name.encode(), int(token)), made from the two variables, with its writes
+    (docs/use/locks.md). If kvstore lock itself dies, COMMAND and its descendants are killed, and
+    the lock expires.
+
+    On Linux, signals do not reach the processes of another user, as under sudo. Descendants that
+    outlive COMMAND after SIGINT get SIGTERM 5 s later. On other systems, signals reach the process
+    group of COMMAND, or in a terminal only COMMAND.
     """
     parser.add_argument("name", metavar="NAME", type=argument_bytes, help="The key of the lock.")
     parser.add_argument(

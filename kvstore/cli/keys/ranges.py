@@ -60,6 +60,15 @@ def add_scan(parser: Parser) -> None:
       kvstore scan --start a --end b --limit 10
       kvstore scan --prefix user/ --output json | jq .value
       kvstore scan --prefix log/ --reverse --limit 20 --print-cursor
+
+    --consistent excludes --consistency and --max-staleness. If a partition gets a new leader during
+    such a scan, the command exits with code 3.
+
+    A cursor is printed as "kvstore: cursor C", except after exit code 2, and can be used at any
+    time and from any machine. The command refuses a damaged cursor, and one of another cluster or
+    range, with exit code 5. It reports its progress only if the results go to a file.
+
+    JSON: {"key", "value"}, one line for each key.
     """
     add_range_options(parser)
     parser.option("--limit N", "At most N keys. [default: all]", integer())
@@ -277,6 +286,8 @@ def add_count(parser: Parser) -> None:
     examples:
       kvstore count
       kvstore count --prefix user/
+
+    JSON: {"count"}.
     """
     add_range_options(parser)
     add_receipt_option(parser)
@@ -308,6 +319,8 @@ def add_delete_range(parser: Parser) -> None:
     examples:
       kvstore delete-range --prefix session/2025-
       kvstore delete-range --start a --end b --yes
+
+    JSON: {"deleted"}.
     """
     add_range_options(parser)
     parser.switch("--yes", "Skip the confirmation that is needed without --prefix.")

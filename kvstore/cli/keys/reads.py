@@ -36,6 +36,17 @@ def add_get(parser: Parser) -> None:
       kvstore get user/1 user/2 user/3
       kvstore get greeting --max-staleness 5 --receipt
       kvstore get greeting --at '10m ago'
+
+    Reads are linearizable unless you give --consistency or --max-staleness. The output of --receipt
+    ends with a session token. A later get or scan with that --token sees at least what the earlier
+    command wrote or read.
+
+    With --at, the command prints the values of the last state that the continuous backup recorded
+    up to that time.
+
+    JSON: {"key", "value", "version", "create_revision", "mod_revision", "expiry_ms"}, one line for
+    each key. "expiry_ms" is a time on the clock of the key's partition, not a Unix time, and 0 if
+    the key does not expire.
     """
     parser.add_argument("keys", metavar="KEY…", nargs="+", type=argument_bytes, help="Which keys.")
     add_read_options(parser)
@@ -99,6 +110,8 @@ def add_exists(parser: Parser) -> None:
     examples:
       kvstore exists user/1 user/2
       kvstore exists maintenance --quiet && echo "closed for maintenance"
+
+    JSON: {"key", "exists"}, one line for each key.
     """
     parser.add_argument("keys", metavar="KEY…", nargs="+", type=argument_bytes, help="Which keys.")
     parser.switch("--quiet", "Print nothing; only set the exit code.")
@@ -125,6 +138,8 @@ def add_ttl(parser: Parser) -> None:
     examples:
       kvstore ttl session/7f3a
       kvstore ttl session/7f3a --output json
+
+    JSON: {"key", "ttl_s"}, with null for a key that does not expire.
     """
     parser.add_argument("key", metavar="KEY", type=argument_bytes, help="Which key.")
     parser.set_defaults(run=_ttl)

@@ -74,6 +74,14 @@ def add_txn(parser: Parser) -> None:
       kvstore txn --if 'absent {7}/lock' --then 'put {7}/lock me --ttl 30s' --else 'get {7}/lock'
       kvstore txn --then 'increment alice --by -5' --then 'increment bob --by 5'
       kvstore txn --if 'value {7}/state == open' --then 'put {7}/state shut' --then 'get {7}/owner'
+
+    Inside a condition or an operation, quote as in a shell, with JSON in single quotes. In a
+    condition, an absent key has an empty value, and its version and revisions are 0. If one
+    operation fails, none takes effect, and the exit code is 5 or 6. A get of an absent key prints
+    an empty line. A delete or touch prints whether the key existed.
+
+    JSON: {"succeeded", "results": [{"operation", "key", …}]}. Depending on its operation, a result
+    also has "revision", "record", "deleted", "touched", "number" or "length".
     """
     for name, begins, text in (
         ("--if CONDITION", _CONDITIONS, "A condition; repeat it to require several."),

@@ -48,6 +48,15 @@ def add_watch(parser: Parser) -> None:
       kvstore watch --prefix user/ --output json | jq .value
       kvstore watch --prefix user/ --snapshot
       kvstore watch --prefix job/ --limit 1
+
+    A new TTL appears as a put. The command also ends on SIGTERM, which gives exit code 143 if
+    --limit was not reached, and when the reader closes the pipe. After a closed pipe or Ctrl-C,
+    resuming may print the last changes again. After exit code 3, start again with --snapshot. If
+    you give a range together with --cursor, the cursor must be of that range.
+
+    JSON: {"kind", "key", "value", "revision", "partition"}, one line for each change. --snapshot
+    adds "is_snapshot", and --previous adds "previous". A change that a transaction made also has
+    its id in "transaction", and its number of writes in "transaction_writes".
     """
     parser.add_argument("key", metavar="KEY", nargs="?", type=argument_bytes, help="Only this key.")
     add_range_options(parser)

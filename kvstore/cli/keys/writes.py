@@ -42,6 +42,12 @@ def add_put(parser: Parser) -> None:
       kvstore put session/7 bob --keep-ttl
       kvstore put price 12 --if-revision 381
       kvstore put --value "$value" -- "$key"
+
+    Without --ttl, a put removes the TTL that the key had. If a condition does not hold, the error
+    names the key's current revision.
+
+    JSON: {"key", "revision"}. With --previous, the field "previous" has the old record as kvstore
+    get prints it, or null.
     """
     _add_key(parser)
     _add_value(parser, "VALUE", "The value; - reads standard input.")
@@ -67,6 +73,12 @@ def add_delete(parser: Parser) -> None:
       kvstore delete user/1 user/2 user/3
       kvstore delete price --if-revision 381
       kvstore delete job --previous
+
+    If a delete of several keys fails, some of them may be deleted, whatever the exit code. Run the
+    command again.
+
+    JSON: {"key", "deleted"}, and with --previous also "previous". For several keys, {"keys",
+    "deleted"} says how many you named and how many existed.
     """
     parser.add_argument("keys", metavar="KEY…", nargs="+", type=argument_bytes, help="Which keys.")
     _add_conditions(parser)
@@ -118,6 +130,8 @@ def add_increment(parser: Parser) -> None:
       kvstore increment visits
       kvstore increment stock --by -3 --initial 100
       kvstore increment requests/10.0.0.7 --ttl 1m --keep-ttl
+
+    JSON: {"key", "number"}.
     """
     _add_key(parser)
     parser.option("--by N", "How much to add.", integer(None), default=1)
@@ -137,6 +151,8 @@ def add_append(parser: Parser) -> None:
     examples:
       kvstore append log/today "it rained"
       date | kvstore append log/today -
+
+    JSON: {"key", "length"}.
     """
     _add_key(parser)
     _add_value(parser, "SUFFIX", "The suffix; - reads standard input.")
@@ -154,6 +170,8 @@ def add_touch(parser: Parser) -> None:
     examples:
       kvstore touch session/7 --ttl 30m
       kvstore touch session/7 --no-ttl
+
+    JSON: {"key", "touched"}.
     """
     _add_key(parser)
     _add_ttl(parser)

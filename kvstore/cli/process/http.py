@@ -29,6 +29,22 @@ def add_http(parser: Parser) -> None:
       kvstore http
       kvstore http --endpoints 10.0.0.1:7001 --listen 127.0.0.1:8080
       kvstore http --allow-host kv.example.com --metrics-listen 127.0.0.1:9122
+
+    docs/use/http.md describes the routes. If the cluster is replaced at the same endpoints, the
+    gateway responds with 503 for some seconds, and then serves the new cluster.
+
+    On SIGTERM, the gateway refuses new connections, ends its watches, and gives other requests 15 s
+    to finish. An open connection may still send one request within 2 s, so a proxy that reuses
+    connections loses no response.
+
+    /readyz fails once the gateway has been unable to read from half of the partitions for 8 s. So a
+    gateway that is cut off from the majority becomes unready, but a failover leaves it ready. If
+    the cluster has users or only one partition, the gateway asks the nodes whether they are in
+    touch with the majority.
+
+    The metrics are kvstore_http_connections, kvstore_http_watches, kvstore_http_logins,
+    kvstore_http_dropped_connections_total, kvstore_http_request_seconds, and
+    kvstore_http_requests_total by status.
     """
     add_gateway_flags(parser, "HTTP", "127.0.0.1:7080", CONNECTIONS_MAX_DEFAULT)
     text = "DNS names by which clients reach the gateway. IP addresses and localhost always work."

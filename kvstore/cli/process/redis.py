@@ -27,6 +27,22 @@ def add_redis(parser: Parser) -> None:
       kvstore redis
       kvstore redis --endpoints 10.0.0.1:7001 --listen 127.0.0.1:6380
       kvstore redis --prefix '{jobs}/' --metrics-listen 127.0.0.1:9121
+
+    docs/use/redis.md describes the gateway. It waits at its start until the cluster answers, and
+    uses --timeout also to retry conflicts. New connections use the current content of the TLS
+    files. Restart the gateway after you have replaced its cluster by a restored one.
+
+    On SIGTERM or Ctrl-C, the gateway first stops handing out jobs: blocked pops such as BRPOP end
+    as if they had timed out, and new pops get no reply. Scripts still run, even if they pop. The
+    gateway serves other commands until 2 s after it has handed out the last element, so that
+    workers can record their jobs. It then finishes the running commands, and exits. In an outage,
+    stopping can take twice --timeout, plus 2 s.
+
+    /healthz succeeds while the process runs. /readyz succeeds while the cluster answers, and the
+    gateway answers PING on a new connection (QUIT, if PING needs a login). INFO and the metrics
+    count these connections. The gateway stays ready while it reaches only a minority of the nodes,
+    because a load balancer closes the sessions of an unready gateway, and would lose the jobs that
+    wait for an outage to end.
     """
     add_gateway_flags(parser, "Redis", _LISTEN_DEFAULT, CONNECTIONS_MAX_DEFAULT)
     text = (

@@ -31,6 +31,15 @@ def add_put(parser: Parser) -> None:
       kvstore bench put
       kvstore bench put --callers 1024 --seconds 30 --value-bytes 1KiB --output json
       kvstore bench put --rate 2000 --plot put.svg
+
+    All benchmarks use the keys bench/00000000 and so on.
+
+    JSON: {"workload", "processes", "callers", "rate", "seconds", "operations",
+    "operations_per_second", "failures", "overdue", "p50_ms", "p90_ms", "p99_ms", "p99.9_ms",
+    "max_ms", "keys", "value_bytes", "batch", "seed", "warm_up_seconds", "latency_since", "kinds":
+    {"read": {"calls", "p50_ms", …}, …}, "timeline": […]}, for all benchmarks. "latency_since" is
+    "asked" if latencies count from the call, and "due" with --rate. "overdue" counts the operations
+    that were due but never sent, and "timeline" has the operations of each second.
     """
     _add_load_options(parser, lambda workloads, _args: workloads.PUT)
 

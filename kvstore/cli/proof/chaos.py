@@ -42,6 +42,23 @@ def add_chaos(parser: Parser) -> None:
       kvstore chaos --seed 7 --duration 5m --faults leader-kill,partition --workload register
       sudo kvstore chaos --network namespaces --faults loss,thin --duration 5m
       kvstore chaos --endpoints 10.0.0.1:7001 --faults none
+
+    Starting, reading back and judging take time beyond --duration. The command refuses a fault in
+    --faults that is impossible here, and says why. The folder of --report must be new or empty.
+    With --zones, the clients are in the first zone.
+
+    The cluster that the command starts listens on this machine only. Its nodes keep their data in
+    the report's folder during the run, and their logs stay there. If the faults include disk-full
+    or a power cut, each node gets a file system of 256 to 352 MiB in memory.
+
+    JSON: {"seed", "verdict", "violations", "operations", "done", "refused", "unknown", "reads",
+    "faults", "errors", "conflicts", "leader_changes", "needless_elections", "permissions_checked",
+    "service_requests", "service_failures", "service_slowest_ms", "interrupted", "trouble",
+    "read_back", "writes_checked", "election_timeout_ms", "recovered_since_begin",
+    "recovery_since_begin_ms_p50", "recovery_since_begin_ms_p99", "recovered_since_end",
+    "recovery_since_end_ms_p50", "recovery_since_end_ms_p99", "report", "command"}. Without the
+    final reads, "read_back" is false and "writes_checked" is null. The recovery times last until
+    all partitions accept writes again, and count from the start of a fault or from its end.
     """
     add = parser.add_argument
     text = "Determines the faults. [default: a random number]"

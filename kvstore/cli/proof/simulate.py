@@ -54,6 +54,16 @@ def add_simulate(parser: Parser) -> None:
       kvstore simulate --profile network --from 1000 --seeds 50
       kvstore simulate --profile mixed --seeds 1000 --jobs 2
       kvstore simulate --seed 17 --trace events.jsonl
+
+    Further profiles are slow-reads (mixed, on slow disks), transfers (moves, with interrupted Raft
+    snapshots) and users (everything, while permissions change). docs/internals/testing.md describes
+    the simulator. Each line of --trace is {"time_s", "event", "fields"}.
+
+    JSON: {"profile", "seeds", "seconds", "seeds_per_hour", "times_real_time", "events",
+    "operations", "faults", "meetings", "undecided", "hashes", "failures": [{"seed", "invariant",
+    "detail", "hash"}]}. "meetings" counts how often each pair of features was used concurrently on
+    one key. "undecided" counts the keys whose history could not be checked completely, for example
+    because a partition had no majority at the end.
     """
     add = parser.add_argument
     add("--seed", metavar="N", type=integer(0, _SEED_MAX), help="Run only this seed.")

@@ -54,6 +54,49 @@ def add_verify(parser: Parser) -> None:
       kvstore verify history.jsonl --svg counterexample.svg --timeout 1m
       kvstore verify chaos-run/
       kvstore verify history.jsonl.gz --output json | jq .verdict
+
+    The command needs no cluster. It holds the whole history in memory, and refuses a line of over
+    64 MiB. A register whose search exceeds 500,000 positions is undecided. After Ctrl-C, an
+    undecided check exits with code 130.
+
+    The output shows the first violations, with times in milliseconds. For a file, the verdict
+    covers only the recorded responses, and the output says how many acknowledged writes no read
+    followed.
+
+    what each check finds:
+      registers     results of get, put, delete and cas that are not linearizable
+      counters      a read that lacks an increment that was acknowledged or read before, or
+                    that has more than all started increments
+      lists         a lost, duplicated or misplaced append; two reads that contradict
+      sets          a lost, duplicated, invented or resurrected element
+      banks         accounts with a wrong sum, or balances that no transfers explain
+      scans         a key that appears twice or does not belong; each key also counts as a get
+      sessions      a read that is older than what its client had seen in that partition; a
+                    value that does not match the revision in its receipt
+      transactions  results that fit no serial order, or none that respects real time
+      streams       a change that is missed, repeated, out of order or invented; progress
+                    ahead of its partition; a snapshot that does not fit what follows
+      mixed         a result that the change stream does not explain
+      progress      a call that did not succeed in time on a healthy cluster
+
+    The checks of registers and lists are exact. Those of sets, counters and banks report no false
+    violation, but accept some histories that are not linearizable:
+
+    still accepted:
+      sets      a read that mixes several moments, because each element is checked alone;
+                rarely, an element that changes more often than overlapping writes allow
+      counters  a value within the bounds that no choice of increments adds up to, unless the
+                read overlaps no acknowledged increment and at most six of unknown outcome
+      banks     a balance within the bounds that no choice of transfers adds up to; a transfer
+                that is read, then missing, and then acknowledged
+
+    The tests compare the checks of sets and counters with a search through all orders, on random
+    histories of up to eight operations. Without overlapping operations, both checks find every
+    violation. With overlap, they find 99% for one element of a set or for increments by 1, and
+    about 70% for increments of different sizes.
+
+    JSON: {"verdict", "operations", "violations", "undecided_objects", "promises", "findings",
+    "undecided", "notes"}, as in the file verdict.json (docs/reference/format-chaos-run.md).
     """
     parser.add_argument(
         "history",

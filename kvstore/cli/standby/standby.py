@@ -39,6 +39,12 @@ def add_mirror(parser: Parser) -> None:
       kvstore mirror --to 10.0.1.1:7001,10.0.1.2:7001 --read-only
       kvstore mirror --to standby:7001 --prefix app/ --to-tls-ca ca.pem --to-token-file b.token
       kvstore mirror --to standby:7001 --verify
+
+    The mirror also exits with code 5 if the target was promoted, and with code 6 if a promotion
+    takes over while it runs. --verify compares the values, and whether each key has a TTL.
+
+    JSON: lines of {"phase", "changes", "lag_s"}, or with --verify {"equal", "keys", "different",
+    "examples": [{"key", "difference"}]}.
     """
     _add_target(parser)
     parser.switch("--read-only", "Make the target refuse the writes of other clients.")
@@ -67,6 +73,9 @@ def add_promote(parser: Parser) -> None:
     examples:
       kvstore promote --endpoints standby:7001
       kvstore promote --prefix app/ --force
+
+    JSON: {"source", "complete_until", "cursor"}. The time is null if the copy is incomplete, or if
+    other clients have changed it.
     """
     parser.prefix_option("The prefix that was mirrored, or is read-only.")
     parser.switch("--force", "Make the keys writable, even if incomplete or live elsewhere.")
@@ -93,6 +102,11 @@ def add_switchover(parser: Parser) -> None:
     examples:
       kvstore switchover --endpoints old:7001 --to new:7001
       kvstore switchover --endpoints new:7001 --to old:7001
+
+    If copying the last changes still fails after 20 s, the source becomes writable again, and the
+    exit code is 3.
+
+    JSON: {"paused_s", "users", "roles"}.
     """
     _add_target(parser)
     parser.switch("--accept-old-fences", _OLD_FENCES)

@@ -33,6 +33,14 @@ def add_top(parser: Parser) -> None:
       kvstore top
       kvstore top --once
       kvstore top --interval 10 --output json | jq '.nodes[] | select(.state != "up")'
+
+    Wide terminals show more columns. If no node responds any more, the command says why and
+    continues.
+
+    JSON: {"at", "problem", "healthy", "mood", "state", "notes", "security", "reads": {"per_s",
+    "p50_ms", "p99_ms"}, "writes", "scans", "refused_per_s", "nodes": […], "partitions": […],
+    "hot_by", "hot_keys": […], "hot_keys_problem"}, one line for each interval. Unknown values are
+    null.
     """
     add_ranking_option(parser, "What to rank hot keys by.")
     interval = bounded(

@@ -1,4 +1,4 @@
-"""The limits of scripts. docs/use/redis-scripts.md lists them, with what happens beyond each."""
+"""The limits of scripts. docs/reference/limits.md lists them, with what happens beyond each."""
 
 from __future__ import annotations
 

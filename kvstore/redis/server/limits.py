@@ -1,4 +1,4 @@
-"""The gateway's own limits. docs/use/redis.md lists them, with what happens beyond each."""
+"""The gateway's own limits. docs/reference/limits.md lists them, with what happens beyond each."""
 
 from __future__ import annotations
 
