@@ -1,4 +1,4 @@
-"""Maintains an index of users by city from the change stream (docs/use/secondary-index.md).
+"""Maintains an index of users by city from the change stream (recipes/README.md).
 
     python examples/secondary_index.py keep          # runs until you stop it
     python examples/secondary_index.py find Oslo

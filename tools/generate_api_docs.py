@@ -50,7 +50,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ("Scans", "", ("AsyncScan", "SyncScan")),
     (
         "Snapshots",
-        "`snapshot` returns one of these ([more](../use/snapshots.md)).",
+        "`snapshot` returns one of these ([more](../use/transactions.md#snapshots)).",
         ("AsyncSnapshot", "SyncSnapshot"),
     ),
     ("Changes", "", ("AsyncWatch", "SyncWatch", "Change", "ChangeKind", "AsyncLive", "SyncLive")),
@@ -226,7 +226,7 @@ def render() -> str:
         "# The Python library",
         "<!-- written by tools/generate_api_docs.py -->",
         "Use [`AsyncClient`](#asyncclient) in asyncio programs, and [`Client`](#client) in all "
-        "others. [Examples](../start/examples.md) shows them at work.",
+        "others. [The Python client](../use/python.md) shows them at work.",
         "```python\nfrom kvstore import AsyncClient, Client\n```",
         "`V` is the type of values: `bytes`, unless the client has a codec. Where a signature "
         "gives no type, a parameter has the one below, or else that of its default:",
@@ -241,7 +241,7 @@ def render() -> str:
 
 
 def _with_links(text: str) -> str:
-    """Turns the paths by which docstrings name pages, such as docs/use/hosts.md, into links."""
+    """Turns the paths by which docstrings name pages, such as docs/use/python.md, into links."""
 
     def link(path: re.Match[str]) -> str:
         title = (DOCS / path[1]).read_text(encoding="utf-8").partition("\n")[0]

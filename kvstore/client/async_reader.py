@@ -527,7 +527,7 @@ class AsyncReader(ClientBase[V]):
         transaction. Read it with `get`, `get_many`, `scan` and `count`.
 
         Taking a snapshot pauses the cluster's writes for a few round trips, and needs a leader in
-        every partition (docs/use/snapshots.md). Reading from a snapshot pauses nothing.
+        every partition (docs/use/transactions.md). Reading from a snapshot pauses nothing.
         """
         from kvstore.client.snapshot.snapshot import AsyncSnapshot  # noqa: PLC0415 - when called
 

@@ -83,7 +83,13 @@ Level = Consistency | Stale | Seen | str
 
 @dataclass(frozen=True, slots=True)
 class Receipt:
-    """Which node served a request, and at which position in the partition's history."""
+    """Which node served a request, and at which position in the partition's history.
+
+    A call on one key gives one receipt, even if its condition fails. `get_many` and `put_many` give
+    one for each request to a partition, and scans and `count` one for each page. A transaction
+    gives one for each partition, and then waits until each has applied its part. If a partition has
+    not done so by the timeout, its receipt shows the state before the writes.
+    """
 
     node: str
     """The id of the node that responded. Empty if the client's near cache served the read."""

@@ -365,6 +365,9 @@ class LocalCluster:
         Meanwhile, any client's call that changes a key raises OutcomeUnknown at its timeout.
         Reads work, and so do writes that change nothing, such as one whose condition fails. Raises
         ConfigurationError without `network_faults`, or with TLS.
+
+        `put_many` and `delete_many` raise BatchFailed, and `delete_range` retries and succeeds. A
+        concurrent write may queue behind a lost one, and raise Unavailable without being applied.
         """
         return self._require_network().lose_responses()
 

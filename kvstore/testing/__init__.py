@@ -1,1 +1,1 @@
-"""pytest fixtures for programs that use kvstore (docs/start/testing-your-code.md), in `plugin`."""
+"""pytest fixtures for programs that use kvstore (docs/use/testing-your-code.md), in `plugin`."""

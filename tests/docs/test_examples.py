@@ -1,6 +1,6 @@
-"""Runs every Python block of the examples and of the page on locks, on a model and on a real
-cluster. Those of the pages on transactions and snapshots run only on the cluster, because the
-model has neither."""
+"""Runs every Python block of the pages on the client, and of the recipes, on a real cluster and on
+a model. Blocks that use `run`, `begin` or a snapshot run only on the cluster, because the model has
+none of them."""
 
 from __future__ import annotations
 
@@ -22,10 +22,11 @@ from kvstore import AsyncClient, LocalCluster
 from kvstore.cluster.levels import LEVEL
 from tests.client.background import in_background
 
-PAGE = Path(__file__).parents[2] / "docs" / "start" / "examples.md"
-TRANSACTIONS = PAGE.parents[1] / "use" / "transactions.md"
-LOCKS = PAGE.parents[1] / "use" / "locks.md"
-SNAPSHOTS = PAGE.parents[1] / "use" / "snapshots.md"
+ROOT = Path(__file__).parents[2]
+PAGES = [
+    *(ROOT / f"docs/use/{name}.md" for name in ("python", "transactions", "locks", "watches")),
+    ROOT / "examples/recipes/README.md",
+]
 _BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _TIMEOUT_S = 60.0
 
@@ -42,11 +43,14 @@ def _examples(page: Path) -> list[Any]:
     return examples
 
 
-EXAMPLES = _examples(PAGE) + _examples(LOCKS)
+EXAMPLES = [example for page in PAGES for example in _examples(page)]
+ON_THE_MODEL = [
+    each for each in EXAMPLES if not re.search(r"\.(run|begin|snapshot)\(", each.values[0])
+]
 
 
 def _compiled(block: str) -> CodeType:
-    code = compile(block, str(PAGE), "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    code = compile(block, "example", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     assert isinstance(code, CodeType)
     return code
 
@@ -72,8 +76,8 @@ async def _execute(block: str, endpoints: str) -> None:
 
 
 def test_the_examples_cover_the_main_operations() -> None:
-    text = PAGE.read_text() + LOCKS.read_text()
-    assert len(EXAMPLES) >= 11
+    text = "".join(page.read_text() for page in PAGES)
+    assert len(ON_THE_MODEL) >= 20
     for name in ("put", "delete", "increment", "append", "touch", "transaction", "lock"):
         assert re.search(rf"kv\.{name}\(", text), name
     for name in (
@@ -89,7 +93,7 @@ def test_the_examples_cover_the_main_operations() -> None:
         assert name in text
 
 
-@pytest.mark.parametrize("block", EXAMPLES)
+@pytest.mark.parametrize("block", ON_THE_MODEL)
 def test_an_example_runs_on_the_model(block: str) -> None:
     with in_background() as background:
         background.cluster.level = LEVEL
@@ -97,7 +101,7 @@ def test_an_example_runs_on_the_model(block: str) -> None:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("block", EXAMPLES + _examples(TRANSACTIONS) + _examples(SNAPSHOTS))
+@pytest.mark.parametrize("block", EXAMPLES)
 def test_an_example_runs_on_a_real_cluster(cluster: LocalCluster, block: str) -> None:
     _run(block, cluster.endpoints)
 
@@ -119,5 +123,5 @@ def test_the_work_queue_passes_mypy(tmp_path: Path) -> None:
     head = "from kvstore import AsyncClient\nasync def main() -> None:\n    kv = AsyncClient()\n"
     program.write_text(head + textwrap.indent(block, "    "))
     command = sys.executable, "-m", "mypy", program
-    done = subprocess.run(command, cwd=PAGE.parents[2], capture_output=True, text=True, check=False)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout

@@ -39,7 +39,7 @@ def test_each_call_has_the_effect_of_its_command(node: LocalCluster, command: Co
             assert list(called.scan()) == list(typed.scan(end="~")), line
 
 
-@pytest.mark.parametrize("program", PROGRAMS, ids=["connect", "redis"])
+@pytest.mark.parametrize("program", PROGRAMS, ids=["connect"])
 def test_an_example_program_runs(node: LocalCluster, program: str) -> None:
     exec(program, {"endpoints": node.endpoints})
 

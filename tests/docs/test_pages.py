@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "benchmarks/README.md"])
+_PATTERNS = ("*.md", "docs/**/*.md", "benchmarks/README.md", "examples/*/README.md")
+PAGES = sorted(page for pattern in _PATTERNS for page in ROOT.glob(pattern))
 _FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 _LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")
 _FILE = re.compile(r"`((?:benchmarks|cluster|examples|kvstore|proto|tests|tools)/[\w./-]+)`")

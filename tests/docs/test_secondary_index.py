@@ -1,4 +1,4 @@
-"""The worked example of docs/use/secondary-index.md keeps its promises."""
+"""The secondary index of examples/recipes/README.md keeps its promises."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One application (application.py) works in each host that docs/use/hosts.md lists."""
+"""One application (application.py) works in each host that docs/use/python.md lists."""
 
 from __future__ import annotations
 

@@ -82,7 +82,7 @@ def test_the_async_client_fixture_reports_that_pytest_asyncio_is_missing(
 
 @pytest.mark.process
 def test_the_examples_of_the_page_pass(pytester: pytest.Pytester, run: Run) -> None:
-    page = (ROOT / "docs" / "start" / "testing-your-code.md").read_text()
+    page = (ROOT / "docs" / "use" / "testing-your-code.md").read_text()
     seats, conftest, payment, repair, isolation = _BLOCK.findall(page)
     pytester.makeconftest(conftest)
     pytester.makepyfile(

@@ -45,6 +45,15 @@ def add_http(parser: Parser) -> None:
     The metrics are kvstore_http_connections, kvstore_http_watches, kvstore_http_logins,
     kvstore_http_dropped_connections_total, kvstore_http_request_seconds, and
     kvstore_http_requests_total by status.
+
+    An idle watch gets a comment every 15 s. If the gateway can read from none of its partitions
+    then, the watch ends with a problem event 8 s later. While only some are unavailable, the watch
+    waits for them. A watch that cannot start gets status 200 and a problem event, because
+    EventSource gives up on an error status. The headers X-Accel-Buffering and Cache-Control tell
+    proxies not to hold events back.
+
+    Credentials that are no kvstore token, such as the password of a proxy, count as anonymous.
+    Revoking a token ends its watches. Browsers download values, and never run them.
     """
     add_gateway_flags(parser, "HTTP", "127.0.0.1:7080", CONNECTIONS_MAX_DEFAULT)
     text = "DNS names by which clients reach the gateway. IP addresses and localhost always work."

@@ -59,7 +59,14 @@ and its partition.
 
 @dataclass(frozen=True, slots=True)
 class NearCacheStatus:
-    """The statistics and health of a client's near cache."""
+    """The statistics and health of a client's near cache.
+
+    `get`, `get_record`, `read`, `get_many` and `get_many_records` use the cache, except with
+    `Seen`, and except a `get_many` with `receipts`. Reads bypass it after 8 s without an update
+    from a partition, and if the cluster keeps no history of changes. The cache prefers frequently
+    read keys (W-TinyLFU). The client receives a message without the value for each change of a key
+    that it has read, and of some keys with similar names.
+    """
 
     hits: int
     """The number of reads served from the cache."""

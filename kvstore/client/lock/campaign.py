@@ -30,7 +30,8 @@ class Term:
     fence: Fence
     """The value to pass as `fence` to the leader's writes, as with a Lock."""
     lost: asyncio.Event
-    """Set when the term is over. Like `Lock.is_lost`, that is before another leader is elected."""
+    """Set when the term is over: before the leader's key can expire, or at the next renewal if
+    somebody has deleted the key. In that case another leader may already be elected."""
 
     def __init__(self, lock: Lock) -> None:
         """Begins a term with `lock`, which must be held. The term releases it."""

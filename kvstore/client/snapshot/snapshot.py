@@ -47,6 +47,14 @@ class AsyncSnapshot(Generic[V]):
     Entering `async with` takes the snapshot, and leaving closes it. A read raises SnapshotExpired
     if a node has lost its part of the snapshot, and Unavailable if that node does not answer. Reads
     never fall back to newer data. `timeout_s` applies to each get, and to each page of a range.
+
+    After a snapshot has paused writes, the same user's next one waits seven times as long as that
+    pause, plus 70 ms. Concurrent snapshots share one pause. Any user who may read some key may take
+    a snapshot, and only that user can read from it. The client keeps the snapshot open in the
+    background, unless the program blocks the event loop.
+
+    The `cursor` of a snapshot's scan holds only a position. The client's `scan` continues from it
+    in the live data, and another snapshot's `scan` in that snapshot.
     """
 
     def __init__(

@@ -60,7 +60,8 @@ class SyncTerm:
     fence: Fence
     """The value to pass as `fence` to the leader's writes, as with a lock."""
     lost: threading.Event
-    """Set when the term is over. Like `Lock.is_lost`, that is before another leader is elected."""
+    """Set when the term is over: before the leader's key can expire, or at the next renewal if
+    somebody has deleted the key. In that case another leader may already be elected."""
 
     def __init__(self, source: Term, background: BackgroundLoop) -> None:
         self.fence = source.fence

@@ -68,7 +68,7 @@ class Client(ThreadedClient[V]):
     locks and transactions are garbage collected. While only one thread makes calls, it talks to the
     nodes directly, which is faster. After a fork the client works in both processes: the child gets
     its own thread and connections. Scans, watches and locks stay with the parent. Under gevent and
-    eventlet, a call blocks only its own greenlet (docs/use/hosts.md).
+    eventlet, a call blocks only its own greenlet (docs/use/python.md).
 
     The client stays usable after Ctrl-C, or any other exception from a signal handler. An
     interrupted write may have been applied, an interrupted `acquire` leaves the lock free, and an
@@ -410,7 +410,7 @@ class Client(ThreadedClient[V]):
         transaction. Read it with `get`, `get_many`, `scan` and `count`.
 
         Taking a snapshot pauses the cluster's writes for a few round trips, and needs a leader in
-        every partition (docs/use/snapshots.md). Reading from a snapshot pauses nothing.
+        every partition (docs/use/transactions.md). Reading from a snapshot pauses nothing.
         """
         return SyncSnapshot(self._client.snapshot(timeout_s=timeout_s), self._background, self)
 

@@ -56,7 +56,7 @@ class ThreadedClient(Generic[V]):
     locks and transactions are garbage collected. While only one thread makes calls, it talks to the
     nodes directly, which is faster. After a fork the client works in both processes: the child gets
     its own thread and connections. Scans, watches and locks stay with the parent. Under gevent and
-    eventlet, a call blocks only its own greenlet (docs/use/hosts.md).
+    eventlet, a call blocks only its own greenlet (docs/use/python.md).
 
     The client stays usable after Ctrl-C, or any other exception from a signal handler. An
     interrupted write may have been applied, an interrupted `acquire` leaves the lock free, and an

@@ -30,6 +30,36 @@ class AsyncTransaction(TransactionWrites[V]):
     Reads see the earlier writes of the same transaction. Writes are buffered until the commit, so
     they have no result: after `increment`, read the number with `get`. Keys may be in any
     partitions.
+
+    `exists`, `ttl` and `get_many_records` count as reads of their keys. `count` and `delete_range`
+    read the records of their range, so they need permission to read it. A scan reads one page for
+    every 4,096 keys or 4 MiB, and may read 4,096 pages in each partition. The writes of one key may
+    have just under 4 MiB, or one largest value if `--value-bytes-max` is higher.
+
+    A write to a key that a commit has locked waits, usually for a few milliseconds, and a read does
+    not. Tasks of one client that conflict over the same keys take turns in the order of their
+    arrival, until one has waited for three quarters of its remaining time. Different clients do not
+    queue. If `expect` names a key that has changed, each attempt conflicts, so expect a remembered
+    key only in the first attempt of `run`.
+
+    On an overloaded key, `run` raises TransactionConflict slightly before its timeout. If the
+    function raises an error and its reads cannot be confirmed, `run` raises Unavailable or
+    TransactionConflict with that error as `__cause__`. A transaction that only reads may still
+    return its result after the timeout.
+
+    A large transaction is committed in pieces of about 2 MiB or 2,048 keys, and the call returns
+    once all are applied. Its default timeout grows by 1 ms for each key and 0.5 s for each MiB, and
+    applies to each piece once the commit has begun. A partition applies the keys in the order of
+    their first writes, a watch may deliver other writes between two pieces, and a TTL starts when
+    its piece is prepared. A client commits two large transactions at a time, and a partition has
+    room for two of the maximum size.
+
+    Small transactions cannot starve a large one, because a piece that meets their locks reserves
+    its keys. After three conflicts, `run` therefore commits any transaction of 64 writes or more in
+    pieces, unless it has over 512 KiB in a partition. A large transaction that writes nothing locks
+    nothing. The client confirms its reads by repeating them, in a snapshot if it has read ranges or
+    absent keys. If it gets no snapshot within 1 s, and each partition's part fits into a log entry,
+    it uses a two-phase commit instead.
     """
 
     def __init__(

@@ -45,6 +45,15 @@ class AsyncWatch(Generic[V]):
     the cluster's history. It raises HistoryGone if the history no longer reaches back far enough,
     or if the cluster's data were rolled back. It raises ClusterReplaced if a different cluster has
     taken the place of the original one.
+
+    A cursor that has missed no change stays valid even after the history has dropped older changes.
+    After a rollback, `wait_for`, waiters for locks and the near cache start over automatically.
+
+    An idle watch advances its `cursor` and `progress` every 4 s. With thousands of watchers on a
+    node, that takes up to 50 s, and they turn to other nodes over up to 13 s when the node fails. A
+    client has one waiting call per node for all its watches with the same `keys_only` and
+    `previous`. A client with a near cache always polls every 4 s, and costs as much as about
+    fifteen other watchers.
     """
 
     def __init__(self, core: ClientCore, watched: WatchOptions, convert: Convert[V] | None) -> None:

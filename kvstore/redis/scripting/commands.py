@@ -16,7 +16,7 @@ from kvstore.redis.scripting.run import ScriptRun, check_syntax
 from kvstore.redis.scripting.script import LuaScript
 from kvstore.redis.scripting.trials import run_with_trials
 
-_EVAL: Final = "Has limits on time and memory, and blocks no other keys: see redis-scripts.md."
+_EVAL: Final = "Has limits on time and memory, and blocks no other keys."
 _FLUSH: Final = "Other gateways notice within a second."
 _KILL: Final = "Stops your scripts on this gateway, even after they have written, and undoes them."
 

@@ -1,7 +1,7 @@
 """Serves `KV.Snapshot`: the steps by which a client takes a snapshot of the whole cluster.
 
-kv.proto describes each step, and docs/use/snapshots.md says why the result shows a single point in
-time.
+kv.proto describes each step, and docs/use/transactions.md says why the result shows a single point
+in time.
 """
 
 from __future__ import annotations

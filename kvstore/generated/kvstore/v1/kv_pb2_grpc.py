@@ -223,7 +223,7 @@ class KVServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Snapshot(self, request, context):
-        """Performs one step of taking a snapshot of the whole cluster (docs/use/snapshots.md). Used by
+        """Performs one step of taking a snapshot of the whole cluster (docs/use/transactions.md). Used by
         the client library. Most steps must be sent to the node that leads the partitions. Needs
         feature level 2.
         """

@@ -150,7 +150,7 @@ _ALL_SECTIONS: Final = frozenset({*map(str.lower, _SECTIONS), "keyspace"})
     -1,
     keys=NO_KEYS,
     difference="Has fewer fields, which describe this gateway. The counts of a database with over "
-    f"{SMALL_KEYS_MAX:,} keys lag behind: see redis-monitoring.md.",
+    f"{SMALL_KEYS_MAX:,} keys lag behind.",
 )
 async def _info(context: UserContext, arguments: list[bytes]) -> Reply:
     named = {decode_text(each).lower() for each in arguments} or {"default"}
