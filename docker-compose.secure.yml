@@ -1,4 +1,4 @@
-# Encrypts all connections of docker-compose.yml. docs/operate/containers.md has the commands.
+# Encrypts all connections of docker-compose.yml. docs/operate/deploying.md has the commands.
 #
 # The service `certs` makes a CA and certificates before the nodes start, anew with each `up`. The
 # CA's key stays in a volume that no node has, and each node gets its own key alone. A gateway

@@ -1,6 +1,6 @@
 # A cluster of three nodes. Try it from the host: kvstore put greeting hello.
 #
-# Put settings into the file .env, so that every command sees them. docs/operate/containers.md
+# Put settings into the file .env, so that every command sees them. docs/reference/settings.md
 # explains them all. For example:
 #
 #   KVSTORE_MORE=2                  # two more nodes; drain a node before you lower the number

@@ -19,7 +19,19 @@
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
-read.
+read. Until a cluster has reached a level, it also behaves differently in these ways:
+
+- Below 1: A node whose address has changed exits with code 2.
+- Below 2: An interrupted Raft snapshot starts again. A backup implies `--per-partition`, and has
+  no users. A restore skips users, and restarts the revisions. Idle write sessions keep their
+  large results.
+- Below 3: Each partition's part of a transaction must fit into one log entry. Writers must be
+  stopped before `restore --replace`. Clients coordinate their own snapshots, so they should be
+  near the cluster.
+- Below 4: A large commit gets 2 s plus its extra timeout, and at most 30 s.
+- Below 7: A node without a zone is a zone of its own, and a lock takes two writes.
+
+A new cluster stays at level 0 until every initial node has started.
 """
 
 from __future__ import annotations

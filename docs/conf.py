@@ -16,7 +16,7 @@ from sphinx.application import Sphinx
 
 _PROJECT = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())["project"]
 _INDEX = "docs/README"
-_OUTSIDE_THE_MANUAL = ("benchmarks/", "examples/")
+_OUTSIDE_THE_MANUAL = ("benchmarks/", "deploy/", "examples/")
 """Pages in these folders can be linked to, but are neither in the navigation nor in the search."""
 
 project = _PROJECT["name"]
@@ -24,7 +24,13 @@ release = _PROJECT["version"]
 
 extensions = ["myst_parser"]
 root_doc = "README"
-include_patterns = ["*.md", "docs/**.md", "benchmarks/**.md", "examples/*/README.md"]
+include_patterns = [
+    "*.md",
+    "docs/**.md",
+    "benchmarks/**.md",
+    "deploy/**.md",
+    "examples/*/README.md",
+]
 exclude_patterns = [".*", "build", "dist"]
 myst_heading_anchors = 6  # the anchors that GitHub gives to headings
 highlight_language = "none"

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/operate/alerts.md says for each what to do.
+# Alerts for Prometheus. docs/operate/monitoring.md says for each what to do.
 #
 # severity critical: clients notice, or will soon, or a disaster would lose data.
 # warning: look at it within a day.

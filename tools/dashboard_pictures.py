@@ -1,4 +1,4 @@
-"""Takes the screenshots for docs/operate/dashboard.md: `python -m tools.dashboard_pictures`.
+"""Takes the screenshots for docs/operate/monitoring.md: `python -m tools.dashboard_pictures`.
 
 Needs Chromium, and pngquant to compress the files. Three nodes serve a small load for a minute, and
 then one of them is killed. The screenshot with 64 nodes shows synthetic data.

@@ -30,21 +30,19 @@ _TOPICS: Final = {
 _LINKS: Final = {
     "--join": {"Join": "../operate/operating.md#grow"},
     "--zone": {"failure domain": "../operate/operating.md#zones-and-weights"},
-    "--rejoin": {"lost data": "../operate/running-nodes.md#a-node-that-lost-its-data"},
-    "--auto-join": {"as needed": "../operate/running-nodes.md#one-command-for-every-node"},
+    "--rejoin": {"lost data": "../operate/operating.md#replace-a-disk"},
+    "--auto-join": {"as needed": "#how-a-node-joins"},
     "--auth": {
         "roles": "../operate/security.md#users-and-roles",
-        "inherited": "../operate/security.md#a-forgotten-flag",
+        "inherited": "../operate/security.md#turn-tls-off",
     },
     "--lease-reads": {"leader lease": "../use/guarantees.md#lease-reads"},
-    "--replace-after": {"is replaced": "../operate/operating.md#replace"},
+    "--replace-after": {"is replaced": "../operate/operating.md#replace-a-machine"},
     "--memory-bytes": {"caches and buffers": "#memory"},
-    "--commit-log-lagging-segments": {
-        "more may stay": "../operate/operating.md#copying-large-partitions"
-    },
-    "--rebuilds-max": {"damaged data": "../operate/running-nodes.md#damaged-data"},
-    "--metrics-listen": {"metrics": "../operate/metrics.md"},
-    "--traces": {"traces": "../operate/traces.md"},
+    "--commit-log-lagging-segments": {"more may stay": "#placement"},
+    "--rebuilds-max": {"damaged data": "../operate/operating.md#damaged-data"},
+    "--metrics-listen": {"metrics": "../operate/monitoring.md#prometheus-and-grafana"},
+    "--traces": {"traces": "../operate/monitoring.md#traces"},
 }
 """For each flag, the phrases of its description that become links."""
 _BUDGETS: Final = (256 << 20, 512 << 20, 1 << 30, 4 << 30)

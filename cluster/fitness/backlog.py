@@ -1,6 +1,7 @@
 """Finds the replicas that have a *backlog*: entries that were committed seconds ago.
 
-Counts of entries cannot tell, because an entry may have a few bytes or a few megabytes.
+Counts of entries cannot tell, because an entry may have a few bytes or a few megabytes. The status
+and `ok-to-stop` count on no replica with a backlog.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Decides how an unfit node gives up its leaderships, and to which voters."""
+"""Decides how an unfit node gives up its leaderships, and to which voters.
+
+A group keeps its slow leader unless its fit voters are a majority, because the election and every
+write would wait for a slow node anyway. A voter whose syncs take over half the minimum election
+timeout cannot vote in time, and never counts as fit. If that voter is the leader, voters with far
+smaller problems do count. So does a slow disk if the leader has bad links: reads need no disk.
+
+A leader that is cut off from a voter relies on what the other voters hear from it. If that voter
+cannot receive from them, the handover can stop reads for some seconds.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ equally slow, moving leaders gains nothing, and no disk counts as slow.
 
 Log writes are timed in ticks, which a paused process skips. Nodes tell each other their sync times
 in link probes (../links.py). Only periods with a write count, so an idle disk keeps its verdict.
+An idle node tests its slow disk with small writes, so a disk that is slow only under load can lead
+again in a quiet period.
 """
 
 from __future__ import annotations

@@ -70,7 +70,7 @@ class AsyncAdmin(ClientBase[V]):
         return await fetch_hot_keys(dispatcher.connections, cluster_map, by, limit, remaining_s)
 
     async def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
-        """Returns each node's metrics (docs/operate/metrics.md). Unreachable nodes are marked."""
+        """Returns each node's metrics (docs/reference/metrics.md). Unreachable nodes are marked."""
         from kvstore.client.admin.node_metrics import fetch_metrics  # noqa: PLC0415 - loaded when called
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)

@@ -1,4 +1,4 @@
-"""Optional OpenTelemetry spans for a client's calls (docs/operate/traces.md)."""
+"""Optional OpenTelemetry spans for a client's calls (docs/reference/metrics.md)."""
 
 from __future__ import annotations
 

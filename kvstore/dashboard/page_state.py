@@ -1,4 +1,4 @@
-"""Builds the JSON that the page shows (docs/operate/dashboard.md). Pure."""
+"""Builds the JSON that the page shows (docs/operate/monitoring.md). Pure."""
 
 from __future__ import annotations
 

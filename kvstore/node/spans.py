@@ -1,4 +1,4 @@
-"""Exports the host's trace spans through OpenTelemetry (docs/operate/traces.md).
+"""Exports the host's trace spans through OpenTelemetry (docs/reference/metrics.md).
 
 OpenTelemetry is an optional dependency. It reads its own OTEL_* variables and exports on its own
 thread, so an unreachable collector costs the node nothing but the spans.

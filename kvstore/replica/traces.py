@@ -1,4 +1,4 @@
-"""Traces individual writes and reads through the node (docs/operate/traces.md).
+"""Traces individual writes and reads through the node (docs/reference/metrics.md).
 
 A request is traced only if its caller asks. The leader opens a *commit* span for each traced entry
 and sends its context to the other members, which record their log writes as child spans.

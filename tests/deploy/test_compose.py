@@ -23,7 +23,7 @@ def test_each_image_is_built_by_exactly_one_service() -> None:
 
 def test_the_manual_explains_every_variable() -> None:
     variables = set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))
-    explained = set(re.findall(r"`(\w+)`", (ROOT / "docs/operate/containers.md").read_text()))
+    explained = set(re.findall(r"`(\w+)`", (ROOT / "docs/reference/settings.md").read_text()))
     assert variables - explained == {"KVSTORE_N2_PORT"}  # "N1 to N3"
 
 

@@ -245,7 +245,7 @@ composed=yes
 follow_readme
 expect "" "$(running)"
 printf '%s\n' KVSTORE_REDIS_PORT=0 KVSTORE_HTTP_PORT=0 >>.env
-follow containers.md Containers
+follow deploying.md "Docker Compose"
 export KVSTORE_ENDPOINTS=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 KVSTORE_TIMEOUT=60
 
 say "writing and reading from this machine"
@@ -288,7 +288,7 @@ say "starting the backup as the CLI suggests, after --scale"
 compose up -d --scale more=2
 compose up -d backup
 expect "backup more more n1 n2 n3" "$(running)"
-follow containers.md "Add nodes"
+follow deploying.md "Add nodes"
 await has_its_share more-1
 await has_its_share more-2
 say "writing where only the published ports are in reach"
@@ -298,15 +298,15 @@ done
 
 # So far, .env lists neither the gateways nor the backup.
 all="backup http more more n1 n2 n3 redis"
-follow containers.md Redis
+follow deploying.md Redis
 expect 60s "$(compose exec redis printenv KVSTORE_TIMEOUT)"
-follow containers.md HTTP
+follow deploying.md HTTP
 await is_healthy redis
 await is_healthy http
 http /v1/kv/river -X PUT -d Jade -H 'Host: kv.example.com'
 expect Jade "$(kvstore get river)"
 await in_backup history greeting
-follow containers.md Backup
+follow deploying.md Backup
 expect -0500 "$(compose exec backup date --date 2026-01-01 +%z)"
 
 release new
@@ -318,8 +318,8 @@ wait "$writer"
 expect "$all" "$(running --filter label=release=new)"
 expect "$(cat "$scratch/written")" "$(kvstore count --prefix meanwhile/)"
 
-follow containers.md "Optional services"
-follow containers.md "Remove a node"
+follow deploying.md "Optional services"
+follow deploying.md "Remove a node"
 all="backup http more n1 n2 n3 redis"
 expect "$all" "$(running)"
 expect "more-1 n1 n2 n3" "$(kvstore nodes | cut -d ' ' -f 1 | sort | xargs)"
@@ -354,12 +354,12 @@ release new
 
 # What is sent to the old addresses must end in an empty network, and not leave this machine.
 after_down() { docker network create --internal --subnet "$net.0/24" "$COMPOSE_PROJECT_NAME-before"; }
-follow containers.md "Recreate containers" after_down
+follow deploying.md "Recreate containers" after_down
 expect Oldenburg "$(kvstore get city)"
 expect "$keys" "$(kvstore count)"
 expect "$all" "$(running)"
 
-follow containers.md TLS
+follow deploying.md TLS
 refused=$(env -u KVSTORE_TLS_CA "$kvstore" get city --timeout 2 2>&1) && expect refused "$refused"
 await redis_accepts 'SET city Varel'
 expect Varel "$(kvstore get redis/0/city)"
@@ -372,21 +372,21 @@ since=$(in_backup history --prefix meanwhile/ --summary --limit 1 | cut -f 1)
 in_backup undo --prefix meanwhile/ --since "$since" --yes
 expect "$(cat "$scratch/written")" "$(in_backup count --prefix meanwhile/)"
 
-follow containers.md "Back up a new cluster"
+follow deploying.md "Back up a new cluster"
 await in_backup history greeting
 expect "archive archive-2" "$(compose exec backup ls /var/lib/kvstore/data | xargs)"
 
-follow containers.md "Add nodes" # in the place of the removed one
+follow deploying.md "Add nodes" # in the place of the removed one
 await has_its_share more-2
 
 say "removing the container of more-1"
 docker rm --force "$(docker ps --quiet "${of_project[@]}" --filter 'name=more[-_]1$')"
 compose up -d more
 await is_member more-3
-follow containers.md "Replace a removed container"
+follow deploying.md "Replace a removed container"
 expect "more-1 more-2 n1 n2 n3" "$(kvstore nodes | grep -v silent | cut -d ' ' -f 1 | sort | xargs)"
 
-follow containers.md "Delete everything"
+follow deploying.md "Delete everything"
 expect "" "$(docker ps --all --quiet "${of_project[@]}"; docker volume ls --quiet "${of_project[@]}")"
 say "the compose cluster holds"
 

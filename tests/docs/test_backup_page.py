@@ -1,4 +1,4 @@
-"""The commands of backup-and-recovery.md for backups do what the page shows."""
+"""The commands that back up a cluster and restore it do what the manual shows."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 
 def test_the_backup_commands_work_as_documented(tmp_path: Path) -> None:
-    with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
+    with closing(Operator("operate/backup.md", tmp_path)) as operator:
         operator.serve_securely("n1", "10.0.0.1:7001", "certs", 4)
         operator.add_admin("n1", "10.0.0.1:7001", "certs")
         operator.type(
@@ -28,6 +28,7 @@ def test_the_backup_commands_work_as_documented(tmp_path: Path) -> None:
         saved = application.state()
         operator.follow("Back up")
 
+        operator.read("operate/disasters.md")
         operator.stop("n1", signal.SIGKILL)
         shutil.rmtree(tmp_path / "n1")
         operator.serve_securely("n1", "10.0.0.1:7001", "certs")

@@ -1,4 +1,4 @@
-"""The commands of backup-and-recovery.md for continuous backups do what the page shows."""
+"""The commands of backup.md for continuous backups do what the page shows."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 
 def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
-    with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
+    with closing(Operator("operate/backup.md", tmp_path)) as operator:
         operator.serve_securely("n1", "10.0.0.1:7001", "certs", 4)
         operator.add_admin("n1", "10.0.0.1:7001", "certs")
         operator.type(
@@ -29,7 +29,7 @@ def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
         try:
             operator.follow("Back up continuously")
             operator.follow("Undo a mistake")
-            operator.follow("Put a whole prefix back")
+            operator.follow("Restore to a time")
 
             inside.work("mistake")
             outside.work("later")

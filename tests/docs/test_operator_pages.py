@@ -54,17 +54,17 @@ def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -
         operator.follow("Shrink", exit_code=5)
         operator.read("operate/upgrading.md")
         operator.follow("Restart")
-        operator.follow("Upgrade")
+        operator.follow("Upgrade the nodes")
         del operator.unread["With Compose"]  # see tests/docker/compose_check.sh
         operator.follow("Feature levels")
 
         operator.stop("n3", signal.SIGKILL)
         shutil.rmtree(tmp_path / "n3")
-        operator.follow("Replace")
+        operator.follow("Replace a disk")
         operator.wait_until_healthy()
         operator.follow("Change addresses")
         operator.wait_until_healthy()
         operator.stop("n3", signal.SIGKILL)
-        operator.follow("Replace")
+        operator.follow("Replace a machine")
         assert operator.type("kvstore get greeting").strip() == "hello"
         assert not operator.unread

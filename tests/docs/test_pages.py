@@ -8,7 +8,13 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-_PATTERNS = ("*.md", "docs/**/*.md", "benchmarks/README.md", "examples/*/README.md")
+_PATTERNS = (
+    "*.md",
+    "docs/**/*.md",
+    "benchmarks/README.md",
+    "examples/*/README.md",
+    "deploy/**/*.md",
+)
 PAGES = sorted(page for pattern in _PATTERNS for page in ROOT.glob(pattern))
 _FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 _LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")

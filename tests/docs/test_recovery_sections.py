@@ -1,4 +1,4 @@
-"""The commands of backup-and-recovery.md for a lost majority and a rollback do what it shows."""
+"""The commands of disasters.md for a lost majority and a rollback do what it shows."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ROLLED_BACK = "All volumes were rolled back"
 
 
 def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path: Path) -> None:
-    with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
+    with closing(Operator("operate/disasters.md", tmp_path)) as operator:
         operator.type(
             "kvstore serve --node-id n1 --listen 10.0.0.1:7001 --data-dir /var/lib/kvstore"
             " --initial-nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001 --partitions 4"

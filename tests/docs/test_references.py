@@ -15,10 +15,10 @@ _SOURCES = (
     " kvstore/dashboard/**/*.js monitoring/**/* proto/**/*.proto tools/**/*.py tools/**/*.toml"
 )
 _REFERENCE = re.compile(
-    r"""(?:"(?P<before>[A-Z][^"]*)"\ in\ )?   # "Fail back" in docs/operate/standby.md
+    r"""(?:"(?P<before>[A-Z][^"]*)"\ in\ )?   # "Fail back" in docs/operate/disasters.md
         (?<![\w/.-])(?P<page>docs/[\w/-]+\.md)
-        (?:\#(?P<anchor>[\w-]+)               # docs/operate/standby.md#fail-back
-        |,\ (?P<after>[A-Z][\w\ ]+)\))?       # (docs/operate/standby.md, Fail back)
+        (?:\#(?P<anchor>[\w-]+)               # docs/operate/disasters.md#fail-back
+        |,\ (?P<after>[A-Z][\w\ ]+)\))?       # (docs/operate/disasters.md, Fail back)
     """,
     re.VERBOSE,
 )

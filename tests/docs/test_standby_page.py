@@ -1,4 +1,4 @@
-"""The runbooks of standby.md work one after the other, with TLS and users, and lose no write."""
+"""The standby runbooks of disasters.md work in turn, with TLS and users, and lose no write."""
 
 from __future__ import annotations
 
@@ -12,8 +12,11 @@ import pytest
 
 from tests.docs.application import Application
 from tests.docs.console import Operator
+from tests.docs.test_recovery_sections import LOST, ROLLED_BACK
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
+
+RESTORED = "All data are lost"  # see test_backup_page.py
 
 
 def follow_runbook(operator: Operator, heading: str) -> None:
@@ -37,17 +40,17 @@ def list_lost_writes(operator: Operator, expected: set[tuple[str, str]]) -> None
 
 
 def test_the_runbooks_work_as_documented(tmp_path: Path) -> None:
-    with closing(Operator("operate/standby.md", tmp_path)) as operator:
+    with closing(Operator("operate/disasters.md", tmp_path)) as operator:
         operator.serve_securely("n1", "10.0.0.1:7001", "main")
         operator.serve_securely("n2", "10.0.1.1:7001", "standby")
         operator.add_admin("n1", "10.0.0.1:7001", "main")
-        operator.follow("Set it up")
+        operator.follow("Set up a standby")
         operator.type("kvstore put greeting hello $main && kvstore put other key $main")
         main = Application(operator, "10.0.0.1:7001", "main")
         standby = Application(operator, "10.0.1.1:7001", "standby")
         main.work("mirrored")
         try:
-            follow_runbook(operator, "Set it up")
+            follow_runbook(operator, "Set up a standby")
             assert "is a standby of" in operator.type("kvstore put a b $standby", exit_code=5)
             follow_runbook(operator, "Rehearse")
 
@@ -71,24 +74,24 @@ def test_the_runbooks_work_as_documented(tmp_path: Path) -> None:
             assert standby.state() == acknowledged
             for key, value in (("greeting", "hello again"), ("rehearsal", "passed")):
                 assert operator.type(f"kvstore get {key} $new").strip() == value
-            assert not operator.unread
+            assert operator.unread.keys() == {RESTORED, LOST, ROLLED_BACK}
         finally:
             with suppress(FileNotFoundError, ProcessLookupError):
                 os.kill(int((tmp_path / "mirror.pid").read_text()), signal.SIGKILL)
 
 
 def test_a_failback_keeps_the_writes_of_programs_that_failed_over_early(tmp_path: Path) -> None:
-    with closing(Operator("operate/standby.md", tmp_path)) as operator:
+    with closing(Operator("operate/disasters.md", tmp_path)) as operator:
         operator.serve_securely("n1", "10.0.0.1:7001", "main")
         operator.serve_securely("n2", "10.0.1.1:7001", "standby")
         operator.add_admin("n1", "10.0.0.1:7001", "main")
         main = Application(operator, "10.0.0.1:7001", "main")
         standby = Application(operator, "10.0.1.1:7001", "standby")
         main.work("mirrored")
-        steps = operator.unread["Set it up"]
+        steps = operator.unread["Set up a standby"]
         steps[-1] = steps[-1].replace(" --read-only", "")
         try:
-            follow_runbook(operator, "Set it up")
+            follow_runbook(operator, "Set up a standby")
             standby.work("stray")
             acknowledged = standby.state()
             operator.type("until grep 'Fail back' mirror.log; do sleep 0.2; done")

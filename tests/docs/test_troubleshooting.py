@@ -1,4 +1,4 @@
-"""The commands print each message that troubleshooting.md quotes, in the case that it describes."""
+"""The commands print each message that monitoring.md quotes, in the case that it describes."""
 
 import re
 import socket
@@ -13,7 +13,7 @@ from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
 
-PAGE = Path(__file__).parents[2] / "docs/operate/troubleshooting.md"
+PAGE = Path(__file__).parents[2] / "docs/operate/monitoring.md"
 
 
 def connecting_and_starting(command, cluster, folder):
@@ -61,7 +61,8 @@ def outages(command, cluster):
 
 
 def test_each_message_on_the_page_is_printed(command, tmp_path, monkeypatch, lenient):
-    messages = re.findall(r"^\| `(.+?)` \|", PAGE.read_text(), re.MULTILINE)
+    section = PAGE.read_text().partition("## Error messages")[2]
+    messages = re.findall(r"^\| `(.+?)` \|", section, re.MULTILINE)
     with LocalCluster(nodes=2, partitions=1, replicas=2, data_dir=tmp_path / "cluster") as cluster:
         monkeypatch.setenv("KVSTORE_ENDPOINTS", cluster.endpoints)
         monkeypatch.setenv("KVSTORE_TIMEOUT", "20")

@@ -43,15 +43,16 @@ def test_alerts_and_the_dashboard_use_only_existing_metrics(file: str) -> None:
 
 
 def test_the_metrics_docs_use_only_existing_metrics() -> None:
-    page = (ROOT / "docs" / "operate" / "metrics.md").read_text()
+    reference = (ROOT / "docs" / "reference" / "metrics.md").read_text().partition("<!--")[0]
+    page = (ROOT / "docs" / "operate" / "monitoring.md").read_text() + reference
     families = {family.name for each in FAMILIES.values() for family in each}
     assert set(METRIC.findall(page)) <= KNOWN | families
 
 
 @pytest.mark.parametrize("alert", ALERTS)
 def test_every_alert_has_a_section_in_the_manual(alert: str) -> None:
-    page = (ROOT / "docs" / "operate" / "alerts.md").read_text()
-    assert re.search(rf"^## {alert}\n\n\S", page, re.MULTILINE)
+    page = (ROOT / "docs" / "operate" / "monitoring.md").read_text()
+    assert re.search(rf"^### {alert}\n\n\S", page, re.MULTILINE)
 
 
 def test_dashboard_panels_do_not_overlap_and_have_descriptions() -> None:

@@ -1,4 +1,4 @@
-# docs/operate/deploying.md explains these values.
+# README.md in this folder and docs/operate/deploying.md explain these values.
 
 # Objects are named RELEASE-NAME. By default, NAME is kvstore, or the alias if a parent chart includes
 # this one several times without nameOverride. Volumes are found by name, so never change it. Under
@@ -23,7 +23,7 @@ partitions: 16
 # Copies of each partition, at most `founders`.
 replicationFactor: 3
 
-# Any other setting of a node (docs/operate/running-nodes.md), such as `log_json: true`, or
+# Any other setting of a node (docs/reference/settings.md), such as `log_json: true`, or
 # `value_bytes_max: 4Mi`, which only `kvstore configure` raises after the first installation.
 settings: {}
 # More variables for the nodes, such as OTEL_EXPORTER_OTLP_ENDPOINT.

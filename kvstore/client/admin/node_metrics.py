@@ -1,4 +1,4 @@
-"""Fetches and parses the metrics of nodes (docs/operate/metrics.md)."""
+"""Fetches and parses the metrics of nodes (docs/reference/metrics.md)."""
 
 from __future__ import annotations
 

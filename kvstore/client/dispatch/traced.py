@@ -1,4 +1,4 @@
-"""Tells nodes which operations in an RPC are traced (docs/operate/traces.md).
+"""Tells nodes which operations in an RPC are traced (docs/reference/metrics.md).
 
 A client without tracing uses the plain dispatcher and send queues (lanes), and has no overhead.
 A client with tracing looks through each RPC for traced operations, but only while it has traced

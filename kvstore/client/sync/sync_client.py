@@ -1058,7 +1058,7 @@ class Client(ThreadedClient[V]):
         )
 
     def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
-        """Returns each node's metrics (docs/operate/metrics.md). Unreachable nodes are marked."""
+        """Returns each node's metrics (docs/reference/metrics.md). Unreachable nodes are marked."""
         return self._background.run(self._client.node_metrics(timeout_s=timeout_s), timeout_s)
 
     def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:

@@ -22,7 +22,7 @@ class Diverged(InvalidArgument):
         super().__init__(
             f"{reason}. The target may have the last copy of some writes, so the mirror has"
             " stopped; --verify lists the differences. To continue with the target's keys, run"
-            ' `kvstore promote` there, and follow "Fail back" in docs/operate/standby.md. To'
+            ' `kvstore promote` there, and follow "Fail back" in docs/operate/disasters.md. To'
             " continue with the source's keys, back up the target, and give --overwrite"
         )
         self.reason = reason

@@ -1,4 +1,9 @@
-"""TTLs: keys expire on time, and do not come back."""
+"""TTLs: keys expire on time, and do not come back.
+
+A key that is absent before 90% of its TTL has passed, counted from the start of the write, is a
+violation, unless its TTL overlaps a `clock` fault. Late expiries are allowed, because every
+election extends TTLs.
+"""
 
 from __future__ import annotations
 

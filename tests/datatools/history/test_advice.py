@@ -268,6 +268,6 @@ def test_refusals_lead_to_the_list_of_intact_times(model, command, undo):
     ],
 )
 def test_the_help_and_the_manual_state_the_same_rules(command, rule):
-    manual = Path(__file__).parents[3] / "docs/operate/backup-and-recovery.md"
+    manual = Path(__file__).parents[3] / "docs/operate/backup.md"
     for text in (command("undo", "--help").out.decode(), manual.read_text()):
         assert rule in " ".join(re.sub('[`"]', "", text).split())

@@ -38,7 +38,7 @@ async def replica_of(client: AsyncClient, node: str) -> int:
 async def all_incarnations_are_recorded(cluster: LocalCluster) -> None:
     """Waits until all nodes have persisted all incarnations.
 
-    Until then, a wiped node cannot be detected (docs/operate/running-nodes.md).
+    Until then, a wiped node cannot be detected (docs/reference/settings.md).
     """
     logged = re.compile(r"incarnations are on stable storage.*\[1, 2, 3\]")
     await until(

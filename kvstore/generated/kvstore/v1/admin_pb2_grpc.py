@@ -225,7 +225,7 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Metrics(self, request, context):
-        """Returns the node's metrics in Prometheus text format (docs/operate/metrics.md).
+        """Returns the node's metrics in Prometheus text format (docs/reference/metrics.md).
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
