@@ -1,4 +1,8 @@
-"""Identifier types used throughout the cluster."""
+"""Identifier types used throughout the cluster.
+
+Raft names a member by its replica id and member epoch (docs/internals/protocols.md, invariant M2).
+Clients, addresses and status reports use replica ids only.
+"""
 
 from __future__ import annotations
 

@@ -13,6 +13,9 @@ leader already knows how long a node has been silent, and need not start waiting
 
 Two nodes may disagree on whether they are neighbors, for example while one has an outdated map.
 A node therefore also replies to keep-alives from other nodes (`PeerContacts.observers`).
+
+Gossip would relieve the voters of the meta group, which monitor all nodes, but its results arrive
+later and depend on chance.
 """
 
 from __future__ import annotations

@@ -8,6 +8,12 @@ An overloaded node issues *tickets*, each of which lets a client begin one trans
 wait for a lock. The node issues one *window* of tickets in the time of one delay. So the rate falls
 as soon as calls queue up, and the work in progress stays about level. The window itself changes
 slowly, until the delay is near TARGET_S.
+
+Nodes decide what is an overload, and clients do not guess. A client that judged by the time of its
+calls would take distance, a slow disk or a failover for an overload, and would hold work back in
+vain. So a busy node reports its delay, and only that report lengthens the client's timers
+(client/transport/node_delays.py). A node that is silent reports nothing, and is left as quickly as
+ever.
 """
 
 from __future__ import annotations

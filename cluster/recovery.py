@@ -11,6 +11,15 @@ Log indexes and revisions continue at the Unix time in microseconds, and the map
 in seconds. Values derived from a count of recoveries would repeat if a rollback of the volumes
 undid a recovery. The feature level rises to what all survivors support, because the lost nodes may
 have been blocking an upgrade.
+
+A recovery rewrites all Raft groups, not only those that lost their majority. A transaction or a
+cursor spans partitions, so every partition has to refuse transactions and cursors from before the
+recovery. One offline rewrite does that without a new log entry and without touching Raft. The price
+is that healthy partitions are unavailable for a few seconds, and lose the replicas whose logs
+differ from the newest.
+
+A recovered cluster keeps its id, so running applications keep working. The cluster map records the
+index at which the logs resumed, so that clients can recognize old session tokens.
 """
 
 from __future__ import annotations

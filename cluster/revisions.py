@@ -5,6 +5,10 @@ The highest lost revision is unknown, and may be far ahead because of an earlier
 recovery. The cluster therefore continues from the Unix time in microseconds. No revision can
 overtake that time, because a partition makes far fewer than one write per microsecond. Until
 the year 2255, the time also stays below 2**53, so JSON readers can represent it exactly.
+
+A restore refuses all older fencing tokens, instead of backing up the tokens that partitions have
+seen. Saved tokens would miss locks acquired after the backup, and would not carry over to a
+different partitioning.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The status, `kvstore node ok-to-stop`, the dashboard and the metrics all ask
 `groups_without_majority`, so that they cannot disagree.
+
+That function also takes the voters that a group is about to get, because a leader may promote a
+node that has just been stopped.
 """
 
 from __future__ import annotations

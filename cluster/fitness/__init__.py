@@ -20,4 +20,7 @@ The rest is the same for all causes:
 
 An unfit node still votes, and leads if no other node can. A node that stores entries faster than it
 applies them is not unfit, but does not count as caught up (backlog.py).
+
+Idle disks are tested only on demand, by `ok-to-stop`, or while they count as slow, so healthy ones
+can sleep. No node tests its CPU, which would use up the very credits that it lacks.
 """

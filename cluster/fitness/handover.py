@@ -7,6 +7,10 @@ smaller problems do count. So does a slow disk if the leader has bad links: read
 
 A leader that is cut off from a voter relies on what the other voters hear from it. If that voter
 cannot receive from them, the handover can stop reads for some seconds.
+
+A leader whose files were deleted hands over only to a majority that has its files. Such nodes
+accept no entries, and may be unable to store a vote, so an election could leave no leader for the
+last backup. The price is that writes wait 1.5 s longer if only one node is affected.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@
 
 A leader applies only entries that its own disk has, and accepts no proposals while its own write is
 in progress. So a stuck disk stalls the leader's writes.
+
+A leader whose disk hangs gives up its leadership, after two to four election timeouts. If no other
+node could lead, the leader keeps its role, because reads need no disk.
 """
 
 from __future__ import annotations

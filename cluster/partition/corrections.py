@@ -3,6 +3,11 @@
 Each move takes a replica from a zone that holds too many to a zone that has room for one. No
 balancing move adds a replica to a zone at its limit, so only a full disk undoes a correction
 (surplus.py).
+
+A zone holds at most a minority of a group, if the nodes allow that. The limit also caps the zone's
+share of the load, so balancing never undoes a correction. The planner is greedy and keeps no
+history: within a large zone, balancing may afterwards return a partition to a node that it has
+left.
 """
 
 from __future__ import annotations

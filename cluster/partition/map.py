@@ -2,6 +2,9 @@
 
 The map is an immutable value that the meta group replicates. Each map has an *epoch*, and a higher
 epoch supersedes a lower one. The constructors validate their input, so every instance is valid.
+
+The cluster map records each group's initial voters. No log entry names them, and a node that
+receives the map late needs them to start its replicas.
 """
 
 from __future__ import annotations

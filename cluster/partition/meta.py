@@ -3,6 +3,9 @@
 `apply` is pure and total: every command has a result in every state, and that result is the same on
 every node. A command takes effect completely, or not at all and with a reason. To add a command,
 define its dataclass and function in the module for its subject, and add a line to `_APPLY`.
+
+The meta group uses the same log, main loop and elections as any partition. All initial nodes vote
+in it, and its leader proposes the first map.
 """
 
 from __future__ import annotations

@@ -13,6 +13,8 @@ the partition's fields in the cluster map. 4' is the member id that the move giv
 
 A move whose source is 0 only adds a member, and a move whose target is 0 only removes one. Each
 partition has at most one move in progress.
+
+Clients are told which node is leaving, because that node may still lead.
 """
 
 from __future__ import annotations

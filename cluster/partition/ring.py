@@ -9,6 +9,14 @@ That rule alone spreads load unevenly. `assign` therefore places many points at 
 nodes that already have their share (Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with
 Bounded Loads", 2018). `assign` is used to build the first cluster map. For later changes,
 balance.py compares nodes by their `distance` from a point.
+
+The cluster map stores the result as a table, because Raft groups need whole partitions. Later moves
+go to the least loaded node. `python -m benchmarks placement` compares that table with hashing
+alone, for ten nodes and one copy (benchmarks/results/placement.md).
+
+With 256 partitions, the table leaves the fullest node 2% above the mean, and the hashes over 30%.
+But rendezvous hashing and Maglev balance single keys better and need no planner, Maglev looks up
+faster, and our default of 16 partitions is too coarse for ten nodes.
 """
 
 from __future__ import annotations

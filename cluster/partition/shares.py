@@ -1,4 +1,8 @@
-"""Computes how many partitions each node should hold."""
+"""Computes how many partitions each node should hold.
+
+A node without a zone keeps its weight's share. As a zone of its own, it would get all data. If it
+got none, giving zones to a running cluster, node by node, would move all data to the first three.
+"""
 
 from __future__ import annotations
 

@@ -10,26 +10,8 @@ Times are microseconds on the host's clock, which must keep running during proce
 sleep, must never be set, and must drift by at most `drift_ppm`. The host passes times in, and they
 are never compared across replicas. Ticks cannot be used, because a paused host misses some.
 
-With clock rates 1 + d and 1 - d, a protection period P really lasts P / (1 + d), and a lease L
-lasts L / (1 - d). So L = P (1 - d) / (1 + d).
-
-Events that could cut the protection short, and why they are safe:
-
-- A voter restarts and forgets which leader it responded to. It refuses all candidates for one
-  protection period after startup.
-- A voter enters a higher term with no known leader. The protection is independent of terms.
-- The host calls `wake(silent_ticks)`, possibly overstating the silence to hasten an election. That
-  only advances the election timer, and a campaign also waits for the protection to expire. The same
-  holds for a burst of ticks after a pause.
-- The leader itself campaigns and gets votes. Its lease ended with its leadership.
-- The leader asks another voter to campaign (3.10), which bypasses the protection. The leader has no
-  lease during a transfer, nor for the rest of the term once it has sent TimeoutNow, which may still
-  be in flight after the transfer is abandoned.
-- New voters have promised nothing yet. Every configuration change ends the lease, and the next
-  round needs a majority of the new voters.
-- Followers in a quiet group do not tick. A quiet group has no lease.
-- A voter has other settings or an older release, and protects for less time or not at all. Each
-  response states its protection period, and only sufficient ones count.
+The length of the lease and the events that could cut a promise short are the subject of invariants
+R3 and R4 in docs/internals/protocols.md.
 """
 
 from __future__ import annotations

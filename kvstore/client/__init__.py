@@ -4,6 +4,9 @@ Start with `async_reader`, `async_client` and `async_admin`, which define the pu
 batches operations by partition and routes them to nodes, over the connections in `transport`.
 `scan`, `txn`, `watch`, `cache`, `lock` and `admin` each implement one feature on top of that.
 `sync` contains `Client`, which is generated from `AsyncClient`.
+
+Many timeouts depend on each other. tests/client/test_time_constants.py lists and checks their
+order.
 """
 
 from __future__ import annotations

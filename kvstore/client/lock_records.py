@@ -1,6 +1,8 @@
 """Tells the keys and values that locks store from a program's own data.
 
 `lock/holder.py` describes a lock's value, and `lock/lock_queue.py` the keys of its queue.
+
+Locks cannot move to keys of their own, because clients of all releases must exclude each other.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ holds. It runs no code of the user, and changes no result.
 
 A public method begins with its checks, as statements that mention `self._usage`. The generator of
 the blocking classes copies these statements, so that they run in the calling thread.
+
+A guess at a program's intent breaks correct programs, so other traps belong to the types and the
+manual.
 """
 
 from __future__ import annotations

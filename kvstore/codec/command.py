@@ -253,7 +253,7 @@ _KINDS: Final = (CLIENT_KINDS + STEP_KINDS + _kinds_from(Origin.LEADER)).replace
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class RequestId:
-    """Identifies a command, so that it is applied once if resent (docs/use/guarantees.md)."""
+    """Identifies a command, so that it is applied only once (docs/internals/protocols.md)."""
 
     client: bytes
     """The client's id: CLIENT_ID_BYTES random bytes, not all zero."""

@@ -9,7 +9,7 @@ outcomes 1 to 3:    u64 index
 
 Each revision is that of the write, or 0 if it changed nothing. An *extra* is the detailed result of
 a change (codec/change.py) or a transaction (codec/transaction.py). The other outcomes say why the
-command was not applied this time (docs/use/guarantees.md), and give the partition's applied
+command was not applied this time (docs/internals/protocols.md), and give the partition's applied
 index.
 """
 

@@ -13,7 +13,7 @@ renew     u8 format = 1 | 16 bytes id | u64 ticket | u32 lease ms
 time out  u8 format = 1 | 16 bytes id                                  an abort, unless leased
 ```
 
-docs/use/transactions.md explains each step. `transaction` is encoded as in codec/transaction.py:
+docs/internals/protocols.md explains each step. `transaction` is encoded as in codec/transaction.py:
 its comparisons must hold, and the operations of its first branch are applied.
 
 A large transaction is prepared in *pieces*, in its primary partition too. Each piece is a prepare
@@ -32,6 +32,9 @@ holder       16 bytes name | u64 ms for which it has held the key | u32 primary 
 A transaction status is what a partition knows about a transaction: its outcome, or that it has an
 intent there. An *intent* is a prepared transaction's locks and pending writes. The *ticket* is a
 log index of the primary partition that was applied before any partition prepared.
+
+Other clients see only a hash of a transaction's id, because anyone who knows the id itself can end
+the transaction.
 """
 
 from __future__ import annotations

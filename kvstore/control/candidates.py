@@ -1,4 +1,9 @@
-"""Finds the voters that could take over a group from its leader, and that could elect one."""
+"""Finds the voters that could take over a group from its leader, and that could elect one.
+
+A leader that is still able to lead hands over only if the fit voters are a majority. That also
+holds for the return to a preferred leader. An election that needs a slow disk stops reads for many
+seconds, although reads need no disk.
+"""
 
 from __future__ import annotations
 

@@ -33,6 +33,9 @@ over 100,000 small entries, so the compactor also starts early to keep that repl
 The compactor flushes early after 10,000 entries, as soon as writes pause for a second. Under
 continuous writes it does so at most once a minute, because each small table file has to be
 compacted later.
+
+With a fixed bound on the log that is kept for a snapshot, a large partition under steady writes
+would never catch up. Without a bound, a slow receiver could fill the leader's disk.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Manages leadership: bootstraps the cluster, balances leaders, and drains them before a stop."""
+"""Manages leadership: bootstraps the cluster, balances leaders, and drains them before a stop.
+
+The cluster map names each partition's preferred leader, the node that *should* lead it. Raft alone
+decides which node does, but preferred leaders campaign first after a start.
+"""
 
 from __future__ import annotations
 

@@ -5,15 +5,9 @@
  of its term ─▶ the meta group    ─▶ (membership.py) ─▶ confirmed   ─▶ old member deletes its data
 ```
 
-This node's copy of the cluster map may be stale. If a leader changed its group's members
-according to a map from before its term, it could undo the previous leader's work. So once per
-term, the leader requests a read index from the meta group. It acts on the map only after this
-node has applied the meta group's log up to that index.
-
-A move ends only when the leader has applied the cluster map, its committed configuration matches
-that map, and a majority has since confirmed its leadership. The request to end the move also names
-the epoch at which a move of the partition was last reverted. Otherwise a late request could end a
-move that was reverted twice, while the leaving member votes again.
+This node's copy of the cluster map may be stale. So once per term, the leader requests a read index
+from the meta group, and acts on the map only after this node has applied that index. That rule and
+the conditions for ending a move follow from invariant M1 in docs/internals/protocols.md.
 """
 
 from __future__ import annotations

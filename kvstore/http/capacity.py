@@ -1,4 +1,12 @@
-"""Bounds the gateway's memory by making requests wait for their turn."""
+"""Bounds the gateway's memory by making requests wait for their turn.
+
+A reader is never dropped for a request that waits. TCP hides the progress of a slow reader for
+seconds, so a short timeout would make slow watchers evict each other forever. A silent upload is
+still dropped early, because each byte that arrives is visible.
+
+A large response that lacks memory is dropped and read again. Its size is unknown before the read,
+and small reads must not wait for slow downloads.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Adds to uvicorn's HTTP/1 connection the limits for which uvicorn relies on a proxy."""
+"""Adds to uvicorn's HTTP/1 connection the limits for which uvicorn relies on a proxy.
+
+Uvicorn's own connection limits neither headers, pipelining nor slow clients, and drops the body of
+a request with `Upgrade: h2c`. The gateway also matches routes itself, because Starlette's router
+decodes paths as text.
+"""
 
 from __future__ import annotations
 

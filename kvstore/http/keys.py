@@ -1,4 +1,7 @@
-"""Reads, writes and deletes one key, at /v1/kv/KEY or /v1/key?key=KEY."""
+"""Reads, writes and deletes one key, at /v1/kv/KEY or /v1/key?key=KEY.
+
+There is no increment or append, because HTTP clients and proxies resend requests.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Keeps one kvstore client for each token, so that the nodes check every permission."""
+"""Keeps one kvstore client for each token, so that the nodes check every permission.
+
+There is no Basic challenge, so that browsers store no login.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Checks in the background whether the gateway can serve, so that /readyz responds at once."""
+"""Checks in the background whether the gateway can serve, so that /readyz responds at once.
+
+Ready means that half of the partitions can be read. A node that is cut off still hands out its map,
+and a minority of the nodes can still serve a few partitions. The check runs in the background, so
+that a failover does not delay the response to a probe.
+"""
 
 from __future__ import annotations
 

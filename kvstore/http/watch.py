@@ -1,6 +1,9 @@
 """Streams the keys under a prefix, and then their changes, as server-sent events at /v1/watch.
 
 Events have no ids, so a client that reconnects starts over with `reset`.
+
+An id would have to be a cursor. A cursor for many partitions exceeds the header limits of proxies,
+and a client that reconnects before its first id would miss writes.
 """
 
 from __future__ import annotations

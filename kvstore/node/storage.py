@@ -1,4 +1,8 @@
-"""The disk of a node: the data directory, and in it the commit log and the engine."""
+"""The disk of a node: the data directory, and in it the commit log and the engine.
+
+A starting node checks its engine read-only first, because RocksDB deletes the table files that its
+MANIFEST does not name.
+"""
 
 from __future__ import annotations
 

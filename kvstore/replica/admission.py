@@ -7,6 +7,9 @@ No caller can use up the whole capacity. A connection or a partition may have no
 remains free for others (dynamic thresholds: Choudhury and Hahne, "Dynamic queue length thresholds
 for shared-memory packet switches", 1998). One greedy caller gets half of the capacity, three get a
 quarter each, and an equal share stays free for the next caller.
+
+A response before the deadline tells the caller whether its write may have been applied, which a
+timeout could not.
 """
 
 from __future__ import annotations

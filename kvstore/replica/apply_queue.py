@@ -15,6 +15,15 @@ apply theirs.
 
 If the engine is full or stalled, the entries stay queued in order, and are retried on every
 tick. They are committed, so they can be neither dropped nor overtaken by later entries.
+
+A follower that cannot keep up asks for a pause. Entries stay in memory until they are applied. Once
+they fill half of that memory, the follower names their groups in its link probes, and the leaders
+send those groups no entries. The other half takes the entries that are on their way. Only beyond
+that does the follower drop entries, which would otherwise cost it a whole window each time.
+
+Unapplied entries share one budget. A replica takes no more entries once it exceeds its share and
+all logs together exceed the budget. So one busy partition among a thousand can use all of it. A
+replica's backlog is measured in seconds, because entries differ a millionfold in size.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A partition keeps a client's last results in case the client retries (storage/state/sessions.py).
 Such a result may contain values that were deleted long ago, and a crashed client never releases it.
+
+So after five to ten idle minutes, results of 1 KiB or more are dropped. A later retry then gets
+OutcomeUnknown. The sessions themselves stay, because dropping them would cost every new client a
+round trip.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The next connection reloads files that have changed. If they are unusable, the last good files stay
 in use, `problem` says what is wrong, and loading is retried: the cause may be temporary, such as a
 missing permission or a certificate that is not valid yet.
+
+While TLS is optional, a node tries TLS first, and then plaintext, so neither side needs to know how
+far the rollout has come.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The node's port, and the two services that every gRPC server has: health and reflection."""
+"""The node's port, and the two services that every gRPC server has: health and reflection.
+
+One server serves all clients. Other gRPC clients get streams, reflection, health and compression
+from the same code as our own. A second server for them would need its own routing and limits.
+"""
 
 from __future__ import annotations
 

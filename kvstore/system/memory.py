@@ -4,6 +4,13 @@ Python's garbage collector counts objects, not bytes, so a few reference cycles 
 can hold a gigabyte. And freed values leave holes of hundreds of megabytes in glibc's heaps.
 
 Only commands use this module. The client library leaves its program's collector alone.
+
+On Linux, every long-running command collects and calls `malloc_trim` when it is 64 MiB above its
+lowest size, or a node an eighth of its budget if that is less. It then rests 20 times as long as
+that took, or 400 times while it stays below its size before the release: a busy process takes the
+pages right back, which costs page faults and lowers no peak. The collection skips the objects that
+a node with thousands of callers has frozen (system/collector.py), because visiting them would cause
+elections. A fixed mmap threshold saved more memory, but a get of many values then timed out.
 """
 
 from __future__ import annotations

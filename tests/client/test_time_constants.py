@@ -1,4 +1,36 @@
-"""The time constants that wait for each other keep their order."""
+"""The time constants that wait for each other keep their order.
+
+Times are in seconds. The timers for slow calls, connections and leases grow while a node reports a
+delay (client/transport/node_delays.py).
+
+- `connection.HEAD_START_S` 0.1 ends before `RELAY_AFTER_S` 0.25, so that endpoints are tried before
+  relays.
+- `RELAY_AFTER_S`, `connecting.STAGGER_S` 0.25 ends before `channel.CONNECT_TIMEOUT_S` 1, so that
+  other routes are tried before other nodes.
+- `map_refresh.STAGGER_S` 0.1 ends before `GET_MAP_TIMEOUT_S` 1, so that a silent node barely delays
+  the map.
+- `GET_MAP_TIMEOUT_S`, `retry.PUSHBACK_S_MAX` 2 ends before `core.TIMEOUT_S_DEFAULT` 5, so that a
+  call can retry.
+- `direct.TIMEOUT_S` 0.5 + `CONNECT_TIMEOUT_S` + `hedging.HEDGE_S_MAX` 2 ends before
+  `TIMEOUT_S_DEFAULT`, so that a call outlasts a silent node.
+- `keep_alive.CHECK_INTERVAL_S` 0.25 + `PONG_WAIT_S` 0.25 + `dialer.GRACE_S` 0.5 ends before
+  `TIMEOUT_S_DEFAULT`, so that a call outlasts a silent connection.
+- `direct._IDLE_S` 10 ends before the node's `server._IDLE_S` 60, so that no connection is reused
+  after missing a ping.
+- `feed.WAIT_MS` 4 + `poll.TIMEOUT_MARGIN_S` 1 ends before `near_cache.STREAM_SILENCE_S_MAX` 8, so
+  that an idle cache stays in use.
+- `lease.RENEW_EVERY_S` 0.5 ends before `LEASE_S_MIN` 3, so that a large commit keeps its locks.
+- `lease.RENEW_EVERY_S_MAX` 1.5 ends before the node's `steps.INTENT_MS_MAX` 2, so that a slow
+  commit is not aborted.
+- the node's `overload.ANNOUNCE_EVERY_S` 10 ends before `node_delays.REPORT_S_MAX` 15, so that an
+  idle client knows of an overload.
+- `lock_wait._QUEUED_PAUSE_S_MAX` 5 ends before `lock_queue.MARKER_TTL_S_MIN` 10, so that a lock
+  keeps its queue.
+- `views.KEEP_ALIVE_EVERY_S` 5 ends before the node's `cluster_snapshots.IDLE_S_MAX` 30, so that a
+  snapshot stays open.
+- `renewals._RELEASE_S_MAX` 2 + `core._CLEANUP_S_MAX` 1 ends before `background._CLOSE_TIMEOUT_S` 5,
+  so that `close` finishes its cleanup.
+"""
 
 from __future__ import annotations
 

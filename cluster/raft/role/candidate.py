@@ -1,4 +1,12 @@
-"""An election campaign: first the pre-vote (dissertation 9.6), then the real vote (3.4)."""
+"""An election campaign: first the pre-vote (dissertation 9.6), then the real vote (3.4).
+
+Elections wait for slow disks. A candidate doubles its timeout after each vote that times out, up to
+eight times. Pre-votes need no disk and do not back off, so a long outage does not slow the
+recovery. While its own vote is not on disk, a replica neither campaigns nor grants pre-votes:
+otherwise each election would depose the winner of the last. Balancing moves no leader to a node
+whose syncs take over half an election timeout, because that transfer would fail and cause an
+election each time.
+"""
 
 from __future__ import annotations
 

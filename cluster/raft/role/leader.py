@@ -1,6 +1,11 @@
 """The leader role: commits (dissertation 3.6.2), peer responses (3.5) and check-quorum (6.2).
 
 Sending is in replication.py, membership changes in membership.py, and reads in read_service.py.
+
+A leader commits only what its own log has persisted, although Raft could commit with two followers.
+The leader could not apply such an entry, so no write would finish sooner, and every linearizable
+read would wait for the leader's disk. A leader that is leaving the voters does not wait for its
+disk.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@
 - A leader outside the new configuration keeps leading, without counting itself, until that
   configuration is committed (4.2.2), because no other replica may be able to win before. Then it
   steps down.
+
+Every change of voters uses joint consensus, even for a single voter. One procedure is easier to
+trust than two, and a replacement never makes the group smaller.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A replica has caught up once it has applied every entry that its leader had committed at an earlier
 moment. Later writes do not count. A node judges itself by the same rule (service/catch_up.py).
+
+`local start` waits only for what was committed when it began, because a lag of zero may never occur
+under load.
 """
 
 from __future__ import annotations

@@ -20,6 +20,10 @@ while True:
 
 After Unavailable, ResourceExhausted or SnapshotExpired, take another mark: the keys stay noted.
 After HistoryGone, call `restart`, and compare or copy all keys. SourceWentBack is final.
+
+A watch only notes which keys change; their records come from the next snapshot. Replaying the
+changes themselves shows states that never existed, even if it keeps transactions whole, because an
+effect in one partition can arrive before its cause in another.
 """
 
 from __future__ import annotations

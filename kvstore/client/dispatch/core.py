@@ -1,4 +1,9 @@
-"""The state shared by a client and its derived clients: settings, dispatcher and shutdown."""
+"""The state shared by a client and its derived clients: settings, dispatcher and shutdown.
+
+Client ids come from the operating system's random source, unless the caller passes another source.
+Two forked processes would otherwise get the same id, and partitions would mistake their writes for
+each other's retries.
+"""
 
 from __future__ import annotations
 

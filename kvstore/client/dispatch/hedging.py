@@ -15,6 +15,12 @@ overload.
 
 A call makes *progress* if its bytes move, or if two reports of the leader show it replicating the
 same entry. Only progress extends the timeouts of bulk jobs, and the leases of transactions.
+
+Slow calls are hedged, not timed out. A timeout would discard a slow transfer, and a proxy answers
+pings for calls that it has lost. A write goes to a new leader only after half a second, because
+doing so sooner would double the load of a slow cluster. The client waits that long only once for a
+silent node, whether in a thread or on its event loop. Hedges add at most a tenth to the calls of an
+overloaded cluster.
 """
 
 from __future__ import annotations

@@ -1,11 +1,17 @@
 """Keeps a recent log index of each partition, so that a write survives the eviction of its session.
 
 A partition refuses a command of an unknown session, unless the command names an index after the
-last write of every evicted session (docs/use/guarantees.md). If a failover hides that refusal,
+last write of every evicted session (docs/internals/protocols.md). If a failover hides that refusal,
 the client cannot retry. So the first attempt must already name a recent index.
 
 Indexes come with every response, and with the cluster map, which an idle client refreshes now and
 then. Only if both have failed does a write wait for a read (`is_outdated`).
+
+A read after every pause would add a round trip to each occasional write, and a proof from elapsed
+time would make exactly-once depend on clocks. So an idle client makes up to three small calls a
+minute, on connections that are open anyway. The interval begins at 4 s, and returns to that when a
+partition evicts quickly. With more nodes than replicas, a client's first write to a partition may
+still need the read. Nodes of release 0.7.0 or earlier send no indexes with the map.
 """
 
 from __future__ import annotations

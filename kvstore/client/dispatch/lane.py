@@ -12,6 +12,9 @@ a separate call, a *probe*. A partition stays a suspect until a call to it compl
 
 A call has no timeout besides its callers' deadlines. A slow call goes on, and may be hedged (module
 `hedging`). The lane sizes its calls so that they do not become slow (module `call_size`).
+
+Writes are not held back to form larger batches. Waiting until the previous entries commit, or
+delaying replication to the third node, gains under 5% even where the nodes share their cores.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Releases the large results that partitions keep for a client that is being closed.
 
 A partition keeps a result, with any values in it, until a later command of the same session
-acknowledges the result (docs/use/guarantees.md). After the last write, that takes one more
+acknowledges the result (docs/internals/protocols.md). After the last write, that takes one more
 command.
 """
 

@@ -20,6 +20,13 @@ write may have been applied:
 | window full (sequence number too far ahead) | retried | retried |
 | forgotten (the stored result is gone) | unknown | unknown |
 | some keys are read-only | ReadOnly for those; the other writes are retried | the same |
+
+Refused calls are halved. Neither a node nor a proxy says which operation it refuses, so the client
+bisects the call until it has isolated that operation. A section that may have been applied keeps
+its request id and is never split.
+
+With less than 0.1 s left until its deadline, a write whose attempts were all refused is not sent
+again, because that could turn a certain outcome into an unknown one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Chooses the node for each request from the cluster map and later leader hints. Does no I/O."""
+"""Chooses the node for each request from the cluster map and later leader hints. Does no I/O.
+
+A session or stale read starts at a random replica, tries the next one if that is behind, and
+finally goes to the leader. It avoids a replica that was silent for half a second, or that responds
+four times as late as the others.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,12 @@ gets none in time. Work that has its ticket is never held back again, and does n
 ticket. A call of one step needs none, and neither does a call that ends work or keeps it alive.
 
 The tasks of a client share one request to each node, and get their tickets in order of arrival.
+
+A window in each client would not help with hundreds of clients that make one call each. Refusing
+single requests would waste the rest of a listing, because each node would refuse different ones. A
+ticket is never returned, so a transaction that sleeps or a scan that is abandoned holds nothing.
+The price is one more request for each piece of work, and only in an overload. Bulk writes need no
+ticket, so the node keeps issuing a few beside them, even though its delay stays long.
 """
 
 from __future__ import annotations

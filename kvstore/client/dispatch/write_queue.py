@@ -10,16 +10,18 @@ A batch is called a *section*. It is in one of these states until `settle` compl
 | retry: no response | yes, permanently | yes: `doubt` says why | no |
 | retry: another attempt in flight | yes | yes, until that attempt is refused | no |
 
-A section that may have been applied keeps its request id and its bytes until it is completed,
-because under another id it could be applied twice. A refused section keeps them too, as long as
-all its callers are still waiting. If one of them times out, that caller is told that nothing
-was applied, so its operation must not be resent. The section then gives up its id, and the
-remaining operations continue under a new id.
+A section that may have been applied keeps its request id and its bytes until it is completed
+(docs/internals/protocols.md, invariant E3). A refused section keeps them too, as long as all its
+callers are still waiting. If one of them times out, that caller is told that nothing was applied,
+so its operation must not be resent. The section then gives up its id, and the remaining operations
+continue under a new id.
 
-The client's session in the partition ensures that a resent section is applied only once. The
-partition keeps each result under its request id (`codec/command.py`), and returns the same
-result for the same id. An id must therefore never name two different commands. So the sequence
-number in an id is never reused, even if its command was not applied.
+A client has a separate write session in each partition. Partitions apply and move independently, so
+a shared session would need an owner. The client's first write opens the session, and that write's
+request id distinguishes a new session from an evicted one.
+
+Renewals of locks and registrations have a session of their own, so that they do not wait behind
+bulk writes.
 """
 
 from __future__ import annotations

@@ -4,9 +4,11 @@ The key stores the owner (holder.py), with a TTL that a task renews after each t
 acquire the lock, a client puts the key if it is absent, or waits until the holder hands it over
 (lock_wait.py). The revision of that put is the *fencing token*, which grows with each holder.
 
-A TTL alone is not safe, because a paused holder learns too late that its lock has expired. So
-writes carry the token (`fence`), and a partition that has seen a later token rejects them. The
-lock's own partition sees each token before `acquire` returns.
+Writes carry the token (`fence`), so that partitions can reject those of former holders
+(docs/internals/protocols.md, invariants F1 and F2).
+
+Releasing a lost lock logs a warning, and raises nothing. An exception would hide the block's own,
+and the fence has already refused the late writes.
 """
 
 from __future__ import annotations

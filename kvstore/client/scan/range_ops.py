@@ -3,6 +3,9 @@
 Neither operation is atomic: concurrent readers can see a partly deleted range, and a key that
 is written concurrently may or may not be deleted. Because of this weak guarantee, it is safe
 to retry a delete whose outcome is unknown.
+
+One log entry for a whole range would block each replica's main loop for an unbounded time, and
+could not report what was deleted.
 """
 
 from __future__ import annotations

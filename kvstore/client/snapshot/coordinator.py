@@ -1,4 +1,4 @@
-"""Takes a snapshot of the whole cluster, and retries until the timeout (docs/use/transactions.md).
+"""Takes a snapshot of the whole cluster, and retries until the timeout.
 
 From feature level 3 on, the client asks a node to run the steps (steps.py), so that the distance to
 the client does not lengthen the pause of writes. Below that level, the client runs them itself.

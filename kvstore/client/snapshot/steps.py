@@ -1,5 +1,5 @@
 """The steps of one attempt at a cluster snapshot: check, pause, open, resume
-(docs/use/transactions.md).
+(docs/internals/protocols.md).
 
 Each step begins only after all nodes have completed the previous one. The functions raise
 AttemptFailed, after which the next attempt needs a new snapshot id.

@@ -1,6 +1,10 @@
 """Runs an event loop in a background thread, for synchronous callers.
 
 A forked child cannot use its parent's thread or loop, so its first call starts its own.
+
+The synchronous client assumes little about its process. Its event loop runs in a thread of the
+operating system even under gevent. Each call compares the process id, because uWSGI forks without
+Python's hooks, and enforces its own timeout, because a callback may block the loop.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ uses the connection for that node until it closes.
 A gRPC proxy chooses a node for each call rather than for each connection. So each call names
 its intended node in a header, by which a proxy can route. If the call reaches another node,
 that node refuses it without reading it, and the client resends it.
+
+Forwarding the call would need a second path for streams and permissions.
 """
 
 from __future__ import annotations

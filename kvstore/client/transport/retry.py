@@ -1,4 +1,8 @@
-"""Classifies failed calls, computes backoffs, and builds the errors for timeouts and closing."""
+"""Classifies failed calls, computes backoffs, and builds the errors for timeouts and closing.
+
+Only a node can say that nothing was applied. Proxies refuse calls that they have forwarded. Doubt
+is cheap, because a retry keeps its request id.
+"""
 
 from __future__ import annotations
 

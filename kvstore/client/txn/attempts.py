@@ -1,4 +1,8 @@
-"""Runs a function as a transaction, and retries it until it commits or times out."""
+"""Runs a function as a transaction, and retries it until it commits or times out.
+
+A function passed to `run` may not call `commit()`. Otherwise an error that the function raises
+afterwards would report "nothing was applied" for a committed transaction.
+"""
 
 from __future__ import annotations
 

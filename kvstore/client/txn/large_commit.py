@@ -1,4 +1,4 @@
-"""Two-phase commit of a large transaction, which is prepared in pieces (docs/use/transactions.md).
+"""Two-phase commit of a large transaction, which is prepared in pieces.
 
 Every partition prepares its pieces in order, the primary too. The commit holds only the decision.
 Then every partition applies its pieces in order. Few keys and bytes are in flight at a time, so

@@ -3,6 +3,9 @@
 Nodes abort a transaction that is undecided two seconds after a prepare, because its client may have
 died. So a commit that takes longer renews a lease in its primary partition. Most commits end before
 their first renewal is due. Correctness does not depend on the lease: an abort is always safe.
+
+A renewal lasts 3 s, or up to 10 s on a slow link. If a commit with quick steps stalls, its lease
+ends 3.5 s after the last response or transferred byte.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Decides whether a transaction is large, and splits its parts into pieces of one log entry."""
+"""Decides whether a transaction is large, and splits its parts into pieces of one log entry.
+
+All operations on a key lie in one piece. Otherwise a put in one piece and an increment in another
+would both prepare, and the second could not be applied. Pieces are prepared and applied in order,
+so one log index per partition tells the committed pieces from late copies.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@ The prepare step assigns provisional revisions to the writes. The final revision
 by the same amount: the number of other writes that the partition applies between the prepare
 and the commit. So reading one written key that has not changed since the commit reveals all the
 final revisions.
+
+That fails, and gives the revision 0, if the key was written again, if it is new and the partition
+has had other writes, or if the partition does not respond in time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The state of an interactive transaction, which buffers its writes until the commit."""
+"""The state of an interactive transaction, which buffers its writes until the commit.
+
+The client turns a transaction's `delete_range` into single deletes, so watches, fencing tokens and
+permissions need no special case.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two-phase commit of a transaction that spans partitions (docs/use/transactions.md).
+"""Two-phase commit of a transaction that spans partitions (docs/internals/protocols.md).
 
 All partitions but one prepare: each stores an *intent*, the transaction's locks and pending writes.
 The last one, the primary partition, then decides with one log entry, and the caller can continue.

@@ -1,4 +1,13 @@
-"""Runs a watch: finds its starting position, then has the shared change stream fill its inbox."""
+"""Runs a watch: finds its starting position, then has the shared change stream fill its inbox.
+
+A node asks the leader before it tells a watcher that the data was rolled back. The client checks
+saved cursors itself, which also works with older nodes.
+
+A watched change counts for session reads only once the program receives it. Progress reports,
+changes read ahead and the updates of the client's cache do not raise the log index that session
+reads require, so an idle watch causes no cache misses. Nodes send `applied_index` for this purpose,
+because the stream's `through_index` lags behind open transactions.
+"""
 
 from __future__ import annotations
 

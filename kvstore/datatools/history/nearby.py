@@ -3,6 +3,11 @@
 Changes just outside the window may belong to the mistake. An increment also has rows that are no
 changes: for renewals, for expiries, and for keys that were written just after its mark. So the walk
 goes backwards, and a row waits for the key's previous record, unless its revision settles that.
+
+A suggested window never begins after a key's first bad write, because the undo would then restore a
+bad value. So after `--yes`, the rest of a mistake gets a window of its own only if it has changed
+other keys. Otherwise the suggestion keeps `--since`, and needs `--skip-changed` for the keys that
+are already restored.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Waits until a running continuous backup has all writes that were acknowledged until now."""
+"""Waits until a running continuous backup has all writes that were acknowledged until now.
+
+To tell whether the backup has the latest writes, the commands compare its newest mark with the
+cluster's revisions. Without the cluster they wait for two marks, since a mark may lack a write that
+ended just before its time.
+"""
 
 from __future__ import annotations
 

@@ -9,6 +9,9 @@ use, so the undo neither deletes it unasked nor takes its renewal back.
 
 A key that was written after the window is a conflict, whatever it holds now. Even a write of the
 old value may be half of a transfer, whose other half would stay.
+
+A longer TTL is taken back only if the key's version proves that one write set both the value and
+the TTL.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Turns the times of an undo into its *window*: the marks before and after the mistake."""
+"""Turns the times of an undo into its *window*: the marks before and after the mistake.
+
+The window reaches at most 1.5 s beyond `--until`, and only while the mistake may still be running:
+a good job often starts at just such a round time. An idle cluster gets no marks, and the files do
+not record the interval, so a later mark may hold only good writes of the next day.
+"""
 
 from __future__ import annotations
 

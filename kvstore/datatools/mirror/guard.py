@@ -1,4 +1,8 @@
-"""Keeps a mirror from erasing other clients' writes: by refusing them, or by stopping first."""
+"""Keeps a mirror from erasing other clients' writes: by refusing them, or by stopping first.
+
+A stray write stops the mirror. `--read-only` is not the default, because released procedures write
+to a standby after deleting its state key.
+"""
 
 from __future__ import annotations
 

@@ -7,4 +7,8 @@ details.
 Begin with `connection`, the connection logic common to both ends. The client side is in `calls` and
 `dialer`, and the server side in `serving` and `served_call`. `blocking` is a client without
 asyncio.
+
+We implement a small part of HTTP/2. `h2` and `grpclib` implement all of it in Python, at the cost
+of an object per frame, a state machine per stream and a task per call. The library `hpack` decodes
+the headers of other clients.
 """

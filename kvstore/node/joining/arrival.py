@@ -2,6 +2,11 @@
 
 Such a node cannot prove who it is. It may be a retired machine that has booted with stale settings,
 so it never picks one of two clusters, and never takes the name of a node that only stalls.
+
+The machine that arrives gives way. Old data prove that a machine is retired, so its node exits. An
+empty machine proves nothing: a replacement and a reinstalled old machine look alike. It therefore
+takes a name from another address only after 15 s of silence, and exits if the holder responds. The
+arriving node makes these checks, so they need no feature level.
 """
 
 from __future__ import annotations

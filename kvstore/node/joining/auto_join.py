@@ -1,6 +1,13 @@
 """Implements `--auto-join`: decides whether a node founds, joins or rejoins its cluster.
 
 The docstring of the package `joining` lists the cases.
+
+A joining node records `log_pending` instead of creating its log first, because `--auto-join` takes
+a log without a cluster id for a founder's.
+
+Creating a cluster needs every initial node (`--auto-join`). An empty node cannot tell a first start
+from a lost disk, and a silent peer may have data. A majority of empty nodes would be enough for
+Raft, but two lost disks would then create a second cluster.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ A majority of the initial nodes can found a cluster. So if an operator grows a s
 listing more initial nodes, the new nodes may found a second one. That shows only when an old node
 is back. The second cluster then refuses clients if it is empty. If it has data, it only warns,
 because it may have been restored from a backup to replace the first.
+
+A node checks for an existing cluster before it creates one. Otherwise two new nodes beside a
+running cluster of one would form a second cluster.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""Turns the client's exceptions into error replies that say whether anything was applied."""
+"""Turns the client's exceptions into error replies that say whether anything was applied.
+
+An unknown outcome is an error reply, not a closed connection. Clients resend after a closed
+connection.
+
+An outage looks like a Redis that restarts. Blocking commands wait, and others get `LOADING`,
+because RQ exits on `TRYAGAIN`. Pipelined commands keep `TRYAGAIN`: after `LOADING`, redis-py would
+resend those that had succeeded.
+
+In an outage, the gateway replies with an error at `--timeout`, and keeps the connection. Waiting
+without limit, or closing, would make cache reads last as long as the outage. Only SUBSCRIBE and
+pops in doubt wait. A commit that was only refused still ends at the timeout, so that its error
+stays definite.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@ PUBLISH writes the channel's key. One watch of all channels brings the messages 
 the order of their commits, for as long as the user has subscribers here. While a subscription may
 match notifications, each database that the user may read adds a watch of its events, and one for
 its expiries.
+
+All pub/sub channels share one partition and one watch. Redis delivers messages in one order, and
+programs rely on that. One partition can accept more messages than a gateway can deliver.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ up here. They form the next write, so batching needs no timer.
 If the disk has no space for a write, the log is unchanged. The bundles return to the head of the
 queue, and a retry writes them first. So the log never has a gap, and nothing is reported as
 persisted before it is.
+
+The log has its own thread. Writing on the event loop would lower the latency of a single put, but a
+hanging disk would then also stop the node's reads and heartbeats.
 """
 
 from __future__ import annotations

@@ -12,6 +12,11 @@ replayed after a restart, or that a lagging follower finds from earlier terms, a
 
 If the verdict names a replica as diverged, its node durably quarantines the state and stops at
 once. The state is then never read again, and the replica neither sends messages nor votes.
+
+Only a strict majority can declare a replica damaged. If only two replicas take part and they
+differ, the nodes log and count the mismatch, and both keep running. An outvoted replica stops
+reading, voting and sending snapshots at once, records that durably, and deletes its data half a
+second later. Then it is rebuilt from the others.
 """
 
 from __future__ import annotations

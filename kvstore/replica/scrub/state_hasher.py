@@ -3,6 +3,9 @@
 The rate is limited so that clients keep most of the node's capacity. Pages are small because
 reading one blocks the event loop. The replicas take turns, so that the leader of a small group
 does not time out while a large one is hashed. Requested scrubs go first, and run at the full rate.
+
+The hash covers applied position, revision and all data, but not what legitimately differs: the
+stored Raft configuration and the generation.
 """
 
 from __future__ import annotations

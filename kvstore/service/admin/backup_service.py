@@ -8,6 +8,11 @@ If the request names a snapshot of the cluster, the chunks come from that snapsh
 
 A chunk is read only after the previous one was handed to gRPC, so a backup needs a few chunks of
 memory, however large the partition and however slow the reader.
+
+If the node exits, the backup restarts, because parts of two moments would be inconsistent. A node
+closes a backup whose reader takes less than 16 KiB in 30 s, because an open view pins deleted data.
+A backup holds records, not engine files or log, so a restore is a series of puts into a cluster of
+any shape.
 """
 
 from __future__ import annotations

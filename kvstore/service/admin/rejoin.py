@@ -1,4 +1,9 @@
-"""Assigns a new replica id to a node whose data is lost or damaged (Admin.Rejoin)."""
+"""Assigns a new replica id to a node whose data is lost or damaged (Admin.Rejoin).
+
+A node discards its data only if other nodes have it. The meta group refuses to replace the last
+copy that the map lists. Its leader also asks the leaders of all affected groups for their committed
+voters, because a voter in the map may still be empty.
+"""
 
 from __future__ import annotations
 

@@ -16,6 +16,10 @@ A node's data are identified by a random id, its *incarnation*. "The map" is the
 
 A node without a map accepts the peers named in its data directory or settings. It also trusts any
 node of a cluster that has already formed, since it may be the last to learn of that.
+
+A random number for each process distinguishes a running node from a second process started on a
+copy of its data. Peers keep talking to the process that they already hear from, and switch only
+after an election timeout of silence.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A small command can delete or compare gigabytes of values, of which it needs only the headers. So
 beyond a budget, a large record is *truncated* to its header and the start of its value. That must
 never change a result: a caller that needs the size or more of the value asks for it here.
+
+The number of records per read follows from the limit on values. Beyond 4 MiB, apply keeps only the
+start of each stored value, and reads the rest again if needed.
 """
 
 from __future__ import annotations

@@ -25,6 +25,14 @@ flush of its own. Calls to `flush` interfere with that, and should be rare meanw
 RocksDB does not recover automatically from other shortages, such as a quota or too many open files.
 Its data in memory remains readable, and is also in the commit log. So writes are refused as on a
 full disk, and once the shortage is over, EngineStopped asks for the engine to be reopened.
+
+A write to RocksDB never blocks. By default RocksDB stalls fast writers, and its Python binding,
+rocksdict, holds the GIL meanwhile. With `no_slowdown` RocksDB refuses the write instead, and the
+node applies the entries at a later tick.
+
+RocksDB's indexes and filters are split into 4 KiB blocks, and memtables are small. Split indexes
+keep gets and puts fast with millions of keys, and 8 MiB memtables make puts faster without slowing
+reads.
 """
 
 from __future__ import annotations

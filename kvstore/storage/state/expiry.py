@@ -4,16 +4,9 @@
 key      keyspace prefix | u64 expiry ms, big-endian | the user's key          value: empty
 ```
 
-Each partition has its own clock, in milliseconds, which is recorded in its log. The leader
-takes the last logged time and adds the time that has since passed on its monotonic clock. It
-writes the result into each entry that sets a TTL or expires a key. So the partition's clock
-never goes back, and no wall clock is used. The clock stands still while the partition has no
-leader, so keys may live longer than their TTL, but never shorter.
-
-A key that is locked by a multi-partition transaction does not expire until it is unlocked.
-
-Readers never see a key that has expired by the partition's clock. Because that clock is in the
-log, a key that one replica has hidden is never shown later by another replica.
+Each partition has its own clock, in milliseconds, which is recorded in its log. Readers hide the
+keys that have expired by that clock, except those that a transaction has locked
+(docs/internals/protocols.md, invariants X1 and X2).
 
 An expired key stays in storage until a log entry removes it. A write that is applied before
 that entry still sees the key, on every replica alike. So before a leader proposes a write, it

@@ -1,4 +1,4 @@
-"""One partition's records of multi-partition transactions (docs/use/transactions.md).
+"""One partition's records of multi-partition transactions (docs/internals/protocols.md).
 
 An *intent* holds the locks of a transaction that this partition has prepared: shared locks on
 the keys that the transaction has read, and exclusive locks on the keys that it will write. It
@@ -13,8 +13,7 @@ statuses keyspace prefix | 16 bytes id     codec/steps.py
          keyspace prefix | floor           also a status: its index is the floor
 ```
 
-The *floor* is the log index of the latest abort whose status has been deleted. A transaction
-that may have begun before the floor is not allowed to commit, because it may have been aborted.
+The *floor* is the log index of the latest abort whose status has been deleted (invariant T3).
 """
 
 from __future__ import annotations

@@ -5,15 +5,13 @@ key      keyspace prefix | 16 bytes client id | u64 sequence, big-endian
 value    u64 index | u64 lowest | result                                        little-endian
 ```
 
-A session consists of all stored results of one client (Raft dissertation, 6.3;
-docs/use/guarantees.md). Each result is kept until the client says that it will not retry that
-command. When there are too many sessions, the least recently written one is evicted. Eviction
-depends only on the log and the stored state, so a restarted replica evicts the same sessions.
+A session consists of all stored results of one client (Raft dissertation, 6.3). Each result is kept
+until the client says that it will not retry that command. When there are too many sessions, the
+least recently written one is evicted. Eviction depends only on the log and the stored state, so a
+restarted replica evicts the same sessions.
 
-A command from an unknown session is either the first command of a new session, or a retry from
-an evicted session that may have been applied already. The log index `forgotten_through` tells
-the two cases apart: no evicted session has written after this index. If the client had already
-seen this index or a later one when it opened its session, the session cannot have been evicted.
+No evicted session has written after the log index `forgotten_through`. That tells the first command
+of a new session from the retry of an evicted one (docs/internals/protocols.md, invariant E2).
 
 A leader can log an entry that replaces the large results of idle sessions with the error result
 FORGOTTEN (replica/old_results.py). The session itself remains, so a retried command is still

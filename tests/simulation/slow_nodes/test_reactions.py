@@ -1,4 +1,27 @@
-"""An automatic reaction must beat its alternatives, also beside a second fault."""
+"""An automatic reaction must beat its alternatives, also beside a second fault.
+
+The test draws one or two lasting faults from a slow disk, a CPU quota, a lossy, distant or cut link
+and a stopped node, on three or five nodes, busy or idle. The reads are linearizable, session or
+stale reads. The test then runs the seed again, in each way that could make a difference:
+
+- Compared with the case that leadership is never transferred voluntarily: no more calls may fail,
+  the longest gaps in reads and in writes may grow by only 1.5 s, and calls may not be slower.
+- Compared with the case that a slow node always hands over: calls may not be slower, unless the
+  alternative has more failures or longer gaps.
+- Compared with the case that the node that is short of CPU is killed: session and stale reads may
+  not be slower.
+
+Calls are *slower* if their mean latency in the last ten seconds is more than twice that of the
+alternative, plus 20 ms. Two runs lose different packets, so a loss counts if it holds in the median
+of nine seeds with the same faults.
+
+In some seeds, a node joins or is drained during the faults. A new node must then get partitions, or
+the status must say what they wait for. Once the cluster has settled, its leaders must be even.
+`make chaos-slow-nodes` runs 300 seeds.
+
+A simulated round takes no time, but is charged 1 ms of the node's quota
+(`proof/simulation/runtime/cpu.py`).
+"""
 
 from collections import Counter
 from dataclasses import replace

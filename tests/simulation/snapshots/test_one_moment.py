@@ -1,4 +1,4 @@
-"""The rules that make all views of a snapshot show one point in time (docs/use/transactions.md)."""
+"""The rules that make all views of a snapshot show one moment (docs/internals/protocols.md)."""
 
 from __future__ import annotations
 

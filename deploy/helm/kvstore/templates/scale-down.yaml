@@ -1,6 +1,8 @@
 {{- /*
 When an upgrade or a rollback lowers replicaCount, one hook drains the leaving nodes while their
 pods still run. If it fails, nothing else changes. A second hook removes the nodes from the cluster.
+A pod cannot drain itself: it cannot tell a restart from a scale-down, and its grace period would
+cut a long drain short.
 */ -}}
 
 {{- /* Only a scale-down needs the cluster: a rollback may be what repairs it. */ -}}

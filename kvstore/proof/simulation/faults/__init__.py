@@ -1,6 +1,25 @@
 """The faults of a run, and the profiles that choose among them.
 
 `context.py` shows how a fault is declared, and `injector.py` starts and ends faults.
+
+- Network: lost, duplicated, reordered and late messages; nodes and clients cut off, in one or both
+  directions; slow links; resets.
+- Disk: unsynced data lost or torn, down to 64 bytes; failed writes and syncs; full, slow or stuck
+  disks; bit rot, detected or silent.
+- Engine: refuses writes for a while; flushes just before a power loss.
+- Leaders: hang, or are cut off while clients write to them.
+- Nodes: power loss of one or all, SIGKILL, SIGTERM, pauses; lost data, with and without `--rejoin`.
+- Clocks: rates from 0.8 to 1.25, jumps, wrong wall clocks.
+- Nodes that come and go (profile `elastic`): new ones join; others are drained, removed, declared
+  dead or replaced; rebalancing is paused.
+- Copied data: a second process with the data of a node starts beside it, at another address or with
+  the same settings.
+- Clients: cancel calls, have short deadlines, vanish and return.
+- Moves: partitions get other members, and some moves are reverted (profile `moves`).
+- Snapshots (profile `transfers`): moves with slow snapshots, whose receivers and senders are killed
+  and whose senders step down in mid-transfer.
+- Users (profile `users`): authentication is on, and users lose and regain roles, prefixes and
+  tokens. Within a second, every connected node must enforce the change.
 """
 
 from __future__ import annotations
