@@ -65,9 +65,9 @@ def test_members_that_joined_by_moves_serve_like_any_others(world: World) -> Non
     assert stale.status is SectionStatus.OK
     assert wire.messages_of(LeadershipResponse)
     leader = world.members[ONE].host
-    leader.parts.scrubber.rounds.request(GROUP)
-    world.until(lambda: leader.parts.scrubber.rounds.result(GROUP) is not None)
-    found = leader.parts.scrubber.rounds.result(GROUP)
+    leader.parts.scrubber.comparisons.request(GROUP)
+    world.until(lambda: leader.parts.scrubber.comparisons.result(GROUP) is not None)
+    found = leader.parts.scrubber.comparisons.result(GROUP)
     assert found is not None
     assert found.verdict.outcome is Outcome.AGREED
     assert found.members == (member(ONE), member(TWO), member(THREE))
@@ -220,7 +220,7 @@ def test_a_scrub_hash_or_read_index_request_from_an_earlier_member_epoch_has_no_
 ) -> None:
     host = world.members[ONE].host
     core = host.replicas[GROUP].core
-    host.parts.scrubber.rounds.request(GROUP)
+    host.parts.scrubber.comparisons.request(GROUP)
     earlier = member_of(TWO, 0)
     wire = NetworkTap(world)
     wire.should_drop = lambda message: isinstance(message, ScrubHash)
@@ -231,8 +231,8 @@ def test_a_scrub_hash_or_read_index_request_from_an_earlier_member_epoch_has_no_
     unwanted = SnapshotAck(earlier, member(ONE), 1, 0, refused=True)
     host.receive(TWO, [(GROUP, damaged), (GROUP, asked), (GROUP, unwanted)])
     wire.should_drop = lambda _message: False
-    world.until(lambda: host.parts.scrubber.rounds.result(GROUP) is not None)
-    result = host.parts.scrubber.rounds.result(GROUP)
+    world.until(lambda: host.parts.scrubber.comparisons.result(GROUP) is not None)
+    result = host.parts.scrubber.comparisons.result(GROUP)
     assert result is not None
     assert result.verdict.outcome is Outcome.AGREED
     assert [each.index for each in wire.messages_of(ReadIndexResponse)] == [None]

@@ -283,8 +283,8 @@ async def _print_progress(run: ChaosRun) -> None:
     while True:
         await asyncio.sleep(_POLL_S)
         activity = (
-            run.rounds.current_fault
-            if run.rounds is not None and run.rounds.current_fault
+            run.runner.current_fault
+            if run.runner is not None and run.runner.current_fault
             else run.target.activity or run.phase
         )
         has_new_counts = run.recorder.operations and time.monotonic() >= at_s + _LINE_EVERY_S

@@ -475,10 +475,10 @@ class Dispatcher:
             remaining_s = next(left)
             if remaining_s <= 0:
                 raise Unavailable(f"{problem}{ASKED}{self.refresher.report()}")
-            round_ = self.refresher.request()
-            done, _ = await asyncio.wait((round_,), timeout=remaining_s)
+            refresh = self.refresher.request()
+            done, _ = await asyncio.wait((refresh,), timeout=remaining_s)
             self._check_open()
-            if done and round_.result():
+            if done and refresh.result():
                 return
             if done and self.refresher.refusal is not None:
                 raise self.refresher.refusal

@@ -16,13 +16,13 @@ from typing import Any, Final
 from kvstore.client import AsyncClient
 from kvstore.durable import write_durably
 from kvstore.errors import KVStoreError, Unavailable
+from kvstore.proof.chaos.fault_runner import FaultRunner
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.leftovers import LOGS_FOLDER, Leftovers
 from kvstore.proof.chaos.load import ChaosLoad, create_workload
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.redis_load import RedisWorkload
-from kvstore.proof.chaos.rounds import FaultRunner
-from kvstore.proof.chaos.schedule import draw_rounds
+from kvstore.proof.chaos.schedule import draw_steps
 from kvstore.proof.chaos.target import START_S_MAX, ChaosTarget
 from kvstore.proof.chaos.users import ChaosUsers
 from kvstore.proof.chaos.watcher import LeaderMonitor, RecoveryProber, probe_keys
@@ -95,7 +95,7 @@ class ChaosRun:
         self.outcome: Final = ChaosOutcome()
         self.recorder: Final = ChaosRecorder(plan.folder)
         self.phase = "starting the cluster"
-        self.rounds: FaultRunner | None = None
+        self.runner: FaultRunner | None = None
         self.watcher: LeaderMonitor | None = None
         self.users: ChaosUsers | None = None
         """None if auth is off."""
@@ -186,25 +186,25 @@ class ChaosRun:
                 await stack.enter_async_context(load.client()),
                 probe_keys(plan.prefix + b"service/", partitions),
             )
-            rounds = self.rounds = FaultRunner(target, self.recorder, prober, watcher, service)
+            runner = self.runner = FaultRunner(target, self.recorder, prober, watcher, service)
             load.start()
             stack.push_async_callback(load.stop)
             if users is not None:
-                users.connected_since_s = lambda: rounds.connected_since_s
+                users.connected_since_s = lambda: runner.connected_since_s
                 await stack.enter_async_context(_in_background(users.run()))
             async with _in_background(watcher.run()), _in_background(self._flush_periodically()):
-                await self._catch_and_report(self._inject_faults(rounds, load))
+                await self._catch_and_report(self._inject_faults(runner, load))
                 self.phase, self._until_s = "healing", 0.0
-                await self._catch_and_report(rounds.heal())
+                await self._catch_and_report(runner.heal())
                 self.phase = "ending the load"
                 await load.stop()
                 await prober.close()
-                self._record_omissions(rounds, load)
+                self._record_omissions(runner, load)
                 self.phase = "reading everything back"
                 limit_s = _READ_BACK_INTERRUPTED_S if self.is_stopping else _READ_BACK_S
                 self.outcome.read_back = await load.read_back(limit_s)
                 self.outcome.trouble = self.outcome.trouble or load.failure
-                await self._catch_and_report(rounds.raise_if_node_crashed())
+                await self._catch_and_report(runner.raise_if_node_crashed())
                 if target.is_shared:
                     self.phase = "deleting its keys"
                     await self._catch_and_report(load.delete(plan.prefix))
@@ -266,43 +266,43 @@ class ChaosRun:
         await users.open()
         return users
 
-    async def _inject_faults(self, rounds: FaultRunner, load: ChaosLoad) -> None:
+    async def _inject_faults(self, runner: FaultRunner, load: ChaosLoad) -> None:
         """Injects faults until the time is up. The last one may still need healing."""
         self.phase = "waiting for a healthy cluster"
-        await rounds.wait_until_healthy()
+        await runner.wait_until_healthy()
         self.phase = "running"
         plan, target = self.plan, self.target
         self._until_s = time.monotonic() + plan.duration_s
         timeout_s = target.election_timeout_ms / 1000
-        for round_ in draw_rounds(
+        for step in draw_steps(
             *(plan.seed, plan.kinds, target.nodes, timeout_s),
             left_s=lambda: self.left_s,
             fault_duration_s=plan.fault_duration_s,
         ):
-            await self._wait(round_.calm_s)
+            await self._wait(step.calm_s)
             load.raise_if_failed()
             if self._stop.is_set():
                 break
             asked_s = plan.fault_duration_s
-            if asked_s and round_.kind.can_last and round_.duration_s < asked_s:
+            if asked_s and step.kind.can_last and step.duration_s < asked_s:
                 detail = (
-                    f"{round_.kind.name} lasts only {round_.duration_s:.1f} s of --fault-duration"
+                    f"{step.kind.name} lasts only {step.duration_s:.1f} s of --fault-duration"
                     f" {asked_s:g}: give a longer --duration"
                 )
                 self.recorder.event("omitted", detail=detail)
-            await rounds.run(round_, self._wait)
+            await runner.run(step, self._wait)
         if self.left_s:
             await self._wait(self.left_s)
         self.phase = "checking the nodes"
-        await rounds.raise_if_node_crashed()
+        await runner.raise_if_node_crashed()
         if not self.is_stopping:
             # The owner of a shared cluster may have stopped a node on purpose.
-            await rounds.wait_until_healthy(only_writes=target.is_shared)
+            await runner.wait_until_healthy(only_writes=target.is_shared)
 
-    def _record_omissions(self, rounds: FaultRunner, load: ChaosLoad) -> None:
+    def _record_omissions(self, runner: FaultRunner, load: ChaosLoad) -> None:
         """Records the faults and workloads of the plan that did not run, with the reason."""
         has_ended_early = self.is_stopping or self.outcome.trouble is not None
-        kinds = [kind.name for kind in self.plan.kinds if kind not in rounds.injected_kinds]
+        kinds = [kind.name for kind in self.plan.kinds if kind not in runner.injected_kinds]
         for what, names, advice in (
             ("", kinds, "a longer --duration"),
             ("the workload ", sorted(load.unused_workloads), "a longer --duration or more --rate"),

@@ -223,7 +223,7 @@ class SimulationRun:
             for node in self.cluster.nodes:
                 for group in sorted(groups & node.host.replicas.keys()):
                     if node.host.replicas[group].is_leader:
-                        node.host.parts.scrubber.rounds.request(group)
+                        node.host.parts.scrubber.comparisons.request(group)
             kernel.run_until(kernel.now_ns + self._timeouts_ns(1), lambda: not undetected())
         raise Violation("damage is found", f"{LIVENESS_TIMEOUTS} scrubs left {undetected()}")
 

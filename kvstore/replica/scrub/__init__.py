@@ -1,4 +1,4 @@
 """Scrubs: replicas compare hashes of their states to find silent corruption.
 
-Begin with scrubber.py, which runs on every member. scrub_rounds.py is the leader's part.
+Begin with scrubber.py, which runs on every member. comparisons.py is the leader's part.
 """

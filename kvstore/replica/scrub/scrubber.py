@@ -37,7 +37,7 @@ from kvstore.replica.context import HostContext
 from kvstore.replica.disk.allowance import TickAllowance
 from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
-from kvstore.replica.scrub.scrub_rounds import ScrubResult, ScrubRounds
+from kvstore.replica.scrub.comparisons import ScrubComparisons, ScrubResult
 from kvstore.replica.scrub.state_hasher import HashJob, ScrubThrottle, StateHasher
 from kvstore.storage.state.position import load_generation, quarantine
 
@@ -101,7 +101,7 @@ class Scrubber(HostPart):
         """
         self._ticks = 0
         interval_ticks = policy.interval_ticks if policy.bytes_per_tick else None
-        self.rounds: Final = ScrubRounds(shared, interval_ticks, self._on_verdict)
+        self.comparisons: Final = ScrubComparisons(shared, interval_ticks, self._on_verdict)
         self.records: Final[dict[GroupId, ScrubRecord]] = {}
         self.finished = 0
         """The number of finished scrubs. It stands still while any group is `_unchecked`, or else
@@ -142,7 +142,7 @@ class Scrubber(HostPart):
         self._last_at_start.pop(group, None)
         self.records.pop(group, None)
         self._unchecked.discard(group)
-        self.rounds.drop(group)
+        self.comparisons.drop(group)
 
     def on_applied(self, replica: Replica, entry: Entry) -> None:
         """Starts hashing the replica's state if `entry` is a scrub *mark*.
@@ -158,7 +158,7 @@ class Scrubber(HostPart):
         if group not in self._replicas:
             return
         if isinstance(message, ScrubHash):
-            self.rounds.on_hash(group, message)
+            self.comparisons.on_hash(group, message)
         else:
             self._on_reply(group, message)
 
@@ -168,7 +168,7 @@ class Scrubber(HostPart):
         if self._jobs:
             self._continue_hashing()
             self._resend_hashes()
-        self.rounds.tick()
+        self.comparisons.tick()
 
     def close(self) -> None:
         """Stops all hashing, and closes the engine snapshots that it reads."""
@@ -188,7 +188,7 @@ class Scrubber(HostPart):
         at_full_pace = is_at_full_speed(entry.data)
         self._drop(group)
         if (not self._policy.bytes_per_tick and not at_full_pace) or self.hashing >= HASH_JOBS_MAX:
-            self.rounds.skip_own_hash(group)
+            self.comparisons.skip_own_hash(group)
             return
         try:
             generation = load_generation(self._engine, group).number
@@ -206,7 +206,7 @@ class Scrubber(HostPart):
                 _log.warning("scrub given up: disk space is running out", of=_group_name(group))
                 self._unchecked.add(group)
                 self._drop(group)
-                self.rounds.skip_own_hash(group)
+                self.comparisons.skip_own_hash(group)
         self._allowance.renew()
         for job in self._throttle.tick(self._jobs.values(), self._allowance):
             where = job.group, job.term, job.index
@@ -235,7 +235,7 @@ class Scrubber(HostPart):
             return
         message = ScrubHash(replica.me, core.leader, term, index, found)
         if core.leader == replica.me:
-            self.rounds.on_hash(group, message)
+            self.comparisons.on_hash(group, message)
         else:
             self._post(group, message)
 
@@ -307,7 +307,7 @@ class Scrubber(HostPart):
         if outcome.is_mismatch or not self._unchecked:
             self.finished, self._finished_tick = self.finished + 1, self._ticks
         self.mismatches += outcome.is_mismatch
-        self.rounds.schedule_next(group)
+        self.comparisons.schedule_next(group)
 
     def _on_diverged(
         self, group: GroupId, index: Index, own: int | None, majority: int | None

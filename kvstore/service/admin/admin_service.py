@@ -26,7 +26,7 @@ from kvstore.control.rebalancer import ready_members
 from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.replica.replica import Replica
-from kvstore.replica.scrub.scrub_rounds import ScrubResult
+from kvstore.replica.scrub.comparisons import ScrubResult
 from kvstore.replica.space import Space
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.read_only_service import ReadOnlyService, led_states, visible_prefixes
@@ -244,16 +244,16 @@ class AdminService:
         """Returns the progress of the scrub (comparison of replicas) of `group`. With `begin`,
         first requests a new scrub. The result is empty unless this node leads the group."""
         host = self._this_node.host
-        replica, rounds = host.replicas.get(group), host.parts.scrubber.rounds
+        replica, comparisons = host.replicas.get(group), host.parts.scrubber.comparisons
         if replica is None or not replica.is_leader:
             return pb.ScrubProgress(group_id=group)
         if begin and not host.is_stopped:
-            rounds.request(group)
-        result = rounds.result(group)
+            comparisons.request(group)
+        result = comparisons.result(group)
         return pb.ScrubProgress(
             group_id=group,
             is_leader=True,
-            is_under_way=rounds.is_in_progress(group),
+            is_under_way=comparisons.is_in_progress(group),
             last_index=replica.core.last_index,
             result=None if result is None else _scrub_result(result),
         )

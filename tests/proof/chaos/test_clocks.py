@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos.faults import parse_fault_kinds, select_fault_kinds
-from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosRound
+from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosStep
 from kvstore.proof.chaos.faults.machines import MovedClocks, draw_clock_move
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.machine import NodeClocks
@@ -26,8 +26,8 @@ def scene(target: ChaosTarget, strength: float) -> ChaosContext:
     async def nobody() -> None:
         return None
 
-    round_ = ChaosRound(1, MovedClocks, NODES, duration_s=0.0, calm_s=0.0, strength=strength)
-    return ChaosContext(target, round_, nobody, nobody, lambda _node, _state: None)
+    step = ChaosStep(1, MovedClocks, NODES, duration_s=0.0, calm_s=0.0, strength=strength)
+    return ChaosContext(target, step, nobody, nobody, lambda _node, _state: None)
 
 
 def test_monotonic_clocks_jump_ahead_by_some_election_timeouts_up_to_minutes() -> None:
@@ -71,7 +71,7 @@ async def test_the_clock_fault_hits_one_node_or_each_node_differently_and_is_hea
     assert met == {1, 3}
 
 
-async def test_the_same_round_moves_the_same_clocks_the_same_way() -> None:
+async def test_the_same_step_moves_the_same_clocks_the_same_way() -> None:
     first, second = FakeTarget(), FakeTarget()
     for target in (first, second):
         await MovedClocks(scene(target, 0.7)).begin()

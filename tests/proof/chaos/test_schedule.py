@@ -9,16 +9,16 @@ import pytest
 
 from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos.faults import parse_fault_kinds
-from kvstore.proof.chaos.faults.fault import FAULTS, ChaosRound, Fault
+from kvstore.proof.chaos.faults.fault import FAULTS, ChaosStep, Fault
 from kvstore.proof.chaos.faults.processes import Kill, LeaderKill, Pause
-from kvstore.proof.chaos.schedule import draw_rounds
+from kvstore.proof.chaos.schedule import draw_steps
 
 NODES = ("n1", "n2", "n3")
 ALL = tuple(FAULTS.values())
 
 
-def rounds(seed: int, count: int = 100, kinds: tuple[type[Fault], ...] = ALL) -> list[ChaosRound]:
-    return list(islice(draw_rounds(seed, kinds, NODES, 1.2, lambda: math.inf), count))
+def rounds(seed: int, count: int = 100, kinds: tuple[type[Fault], ...] = ALL) -> list[ChaosStep]:
+    return list(islice(draw_steps(seed, kinds, NODES, 1.2, lambda: math.inf), count))
 
 
 def timed_run(
@@ -27,11 +27,11 @@ def timed_run(
     faults: str = ",".join(FAULTS),
     fault_duration_s: float | None = None,
     slowdown: float = 1.0,
-) -> list[tuple[ChaosRound, float]]:
-    """Returns the rounds of a run, each with the time that was left when it was drawn."""
+) -> list[tuple[ChaosStep, float]]:
+    """Returns the steps of a run, each with the time that was left when it was drawn."""
     left_s, found = duration_s, []
     kinds = parse_fault_kinds(faults)
-    schedule = draw_rounds(seed, kinds, NODES, 1.2, lambda: left_s, fault_duration_s)
+    schedule = draw_steps(seed, kinds, NODES, 1.2, lambda: left_s, fault_duration_s)
     for each in schedule:
         found.append((each, left_s))
         took_s = each.calm_s + each.duration_s + slowdown * each.kind.overhead_s(len(NODES))
@@ -39,7 +39,7 @@ def timed_run(
     return found
 
 
-def test_the_same_seed_gives_the_same_rounds_and_another_seed_different_ones() -> None:
+def test_the_same_seed_gives_the_same_steps_and_another_seed_different_ones() -> None:
     assert rounds(7) == rounds(7)
     assert rounds(7) != rounds(8)
 
@@ -117,7 +117,7 @@ def test_pauses_are_shorter_and_longer_than_an_election_timeout() -> None:
     assert any(hold_s > 1.2 for hold_s in holds_s)
 
 
-def test_without_kinds_there_are_no_rounds() -> None:
+def test_without_kinds_there_are_no_steps() -> None:
     assert rounds(1, kinds=()) == []
 
 

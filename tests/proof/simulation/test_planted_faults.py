@@ -25,7 +25,7 @@ from kvstore.replica.proposer import Proposer
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
-from kvstore.replica.scrub import scrub_rounds
+from kvstore.replica.scrub import comparisons
 from tests.replica.world import World
 from tests.simulation.seeds import Fits, first_failure, has_three_replicas, reports
 
@@ -165,14 +165,14 @@ def test_a_scrub_that_blames_the_majority_is_found(monkeypatch: pytest.MonkeyPat
         right = hashes[found.suspects[0]]
         return replace(found, hash=right, suspects=tuple(set(hashes) - set(found.suspects)))
 
-    monkeypatch.setattr(scrub_rounds, "compare_hashes", inverted)
+    monkeypatch.setattr(comparisons, "compare_hashes", inverted)
     assert failure_of("calm").invariant == "nodes go on"
 
 
 @pytest.mark.usefixtures("damaged_follower")
 def test_corruption_that_scrubs_miss_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        scrub_rounds,
+        comparisons,
         "compare_hashes",
         lambda _c, hashes: scrub.HashComparison(scrub.Outcome.AGREED, 0),
     )

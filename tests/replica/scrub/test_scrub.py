@@ -16,8 +16,8 @@ from kvstore.codec.record import HEADER_BYTES
 from kvstore.errors import CorruptionError, Quarantined, ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine, MemoryView
 from kvstore.replica.requests import SectionStatus
-from kvstore.replica.scrub import scrub_rounds, scrubber
-from kvstore.replica.scrub.scrub_rounds import ScrubResult
+from kvstore.replica.scrub import comparisons, scrubber
+from kvstore.replica.scrub.comparisons import ScrubResult
 from kvstore.replica.scrub.scrubber import ScrubPolicy
 from kvstore.replica.space import SpaceMonitor
 from kvstore.storage.engine.engine import EnginePage
@@ -76,7 +76,7 @@ def a_follower(world: World, group: GroupId = GROUP) -> Member:
 
 
 def result_at(member: Member, group: GroupId = GROUP) -> ScrubResult:
-    found = member.host.parts.scrubber.rounds.result(group)
+    found = member.host.parts.scrubber.comparisons.result(group)
     assert found is not None
     return found
 
@@ -84,7 +84,7 @@ def result_at(member: Member, group: GroupId = GROUP) -> ScrubResult:
 def scrub(world: World, group: GroupId = GROUP) -> ScrubResult:
     """Requests a scrub and waits for its result."""
     asked = leader(world, group)
-    rounds = asked.host.parts.scrubber.rounds
+    rounds = asked.host.parts.scrubber.comparisons
     rounds.request(group)
     world.until(lambda: not rounds.is_in_progress(group))
     world.run()
@@ -292,14 +292,14 @@ def test_all_replicas_hash_the_same_index_however_their_entries_are_batched() ->
     late = a_follower(world)
     world.isolate(late.replica_id)
     asked = leader(world)
-    asked.host.parts.scrubber.rounds.request(GROUP)
+    asked.host.parts.scrubber.comparisons.request(GROUP)
     world.tick()
     # The late follower applies the mark and the entries around it in one bundle.
     for key in KEYS[:5]:
         world.put(key, b"written after the mark")
         world.tick()
     world.heal()
-    world.until(lambda: not asked.host.parts.scrubber.rounds.is_in_progress(GROUP))
+    world.until(lambda: not asked.host.parts.scrubber.comparisons.is_in_progress(GROUP))
     result = result_at(asked)
     assert result.verdict.outcome is Outcome.AGREED
     assert sorted(result.hashes) == [1, 2, 3]
@@ -335,7 +335,7 @@ def test_a_mark_replayed_after_a_restart_starts_no_hashing() -> None:
     make_it_large(world)
     follower = a_follower(world)
     me = follower.replica_id
-    leader(world).host.parts.scrubber.rounds.request(GROUP)
+    leader(world).host.parts.scrubber.comparisons.request(GROUP)
     world.tick(3)
     assert follower.host.parts.scrubber.hashing == 1
     crashed = world.crash(me)
@@ -375,7 +375,7 @@ def test_a_mark_of_a_former_leader_opens_no_view() -> None:
     late = a_follower(world)
     world.cut |= {(old.replica_id, late.replica_id)}
     opened = views_of(late)
-    old.host.parts.scrubber.rounds.request(GROUP)
+    old.host.parts.scrubber.comparisons.request(GROUP)
     world.tick()
     assert old.host.parts.scrubber.hashing == 1
     world.crash(old.replica_id)
@@ -437,7 +437,7 @@ def test_background_scrubs_cover_every_group_one_at_a_time() -> None:
     most = 0
     for _ in range(2 * 300):
         world.tick()
-        most = max(most, *(len(m.host.parts.scrubber.rounds.in_progress) for m in world.nodes))
+        most = max(most, *(len(m.host.parts.scrubber.comparisons.in_progress) for m in world.nodes))
     assert most == 1
     for group in groups:
         assert records(world, group) == [Outcome.AGREED] * 3
@@ -452,7 +452,7 @@ def test_a_group_is_scrubbed_again_after_six_hours(is_written: bool) -> None:
     first = scrub(world)
     for minutes, is_scrubbed in ((6 * 60 - 1, False), (2, True)):
         for member in world.nodes:
-            member.host.parts.scrubber.rounds._ticks += minutes * 60_000 // TICK_MS
+            member.host.parts.scrubber.comparisons._ticks += minutes * 60_000 // TICK_MS
         for number in range(50):
             if is_written:
                 world.put(b"key", b"%d" % number)
@@ -481,9 +481,9 @@ def test_a_scrub_reads_at_the_configured_rate() -> None:
     world = a_world(policy=policy)
     make_it_large(world)
     asked = leader(world)
-    asked.host.parts.scrubber.rounds.request(GROUP)
+    asked.host.parts.scrubber.comparisons.request(GROUP)
     begun = asked.host.ticks
-    world.until(lambda: not asked.host.parts.scrubber.rounds.is_in_progress(GROUP))
+    world.until(lambda: not asked.host.parts.scrubber.comparisons.is_in_progress(GROUP))
     ticks = asked.host.ticks - begun
     assert LARGE_BYTES / 40_000 <= ticks <= 2 * LARGE_BYTES / 40_000
 
@@ -497,7 +497,7 @@ def test_a_background_scrub_speeds_up_and_finishes_however_long_it_takes(
     )
     world = a_world(policy=policy)
     make_it_large(world)
-    rounds = leader(world).host.parts.scrubber.rounds
+    rounds = leader(world).host.parts.scrubber.comparisons
     world.until(lambda: not rounds.is_in_progress(GROUP), ticks=500)
     world.until(lambda: rounds.is_in_progress(GROUP), ticks=500)
     world.tick(least)
@@ -512,7 +512,7 @@ def test_a_background_scrub_speeds_up_and_finishes_however_long_it_takes(
 def test_a_long_scrub_is_given_up_only_if_disk_space_is_short(
     monkeypatch: pytest.MonkeyPatch, is_short: bool, outcome: Outcome
 ) -> None:
-    monkeypatch.setattr(scrub_rounds, "GRACE_TICKS", 5)
+    monkeypatch.setattr(comparisons, "GRACE_TICKS", 5)
     world = a_world(
         policy=ScrubPolicy(bytes_per_tick=0, full_bytes_per_tick=10_000, speedup_ticks=2)
     )
@@ -532,7 +532,7 @@ def test_a_scrub_is_given_up_before_the_files_that_it_keeps_fill_the_disk(
     world = a_world(policy=SLOW)
     make_it_large(world)
     monkeypatch.setattr(SpaceMonitor, "spare_bytes", before_mb << 20)
-    leader(world).host.parts.scrubber.rounds.request(GROUP)
+    leader(world).host.parts.scrubber.comparisons.request(GROUP)
     world.until(lambda: open_views(world) == 3)
     monkeypatch.setattr(SpaceMonitor, "spare_bytes", spare_mb << 20)
     world.tick()
@@ -546,7 +546,7 @@ def test_no_scrub_counts_as_completed_until_an_abandoned_one_is_repeated(monkeyp
         scrubbers = [member.host.parts.scrubber for member in world.nodes]
         return {(each.finished, each.ticks_since_last is not None) for each in scrubbers}
 
-    monkeypatch.setattr(scrub_rounds, "GRACE_TICKS", 5)
+    monkeypatch.setattr(comparisons, "GRACE_TICKS", 5)
     world = a_world(
         size, ScrubPolicy(bytes_per_tick=0, full_bytes_per_tick=10_000, speedup_ticks=2)
     )
@@ -569,12 +569,12 @@ def test_a_background_scrub_is_given_up_as_soon_as_disk_space_is_short(monkeypat
 
 
 def test_a_small_group_gets_all_hashes_while_its_followers_hash_a_large_one(monkeypatch):
-    monkeypatch.setattr(scrub_rounds, "GRACE_TICKS", 20)
+    monkeypatch.setattr(comparisons, "GRACE_TICKS", 20)
     world = a_world(policy=ScrubPolicy(bytes_per_tick=0, full_bytes_per_tick=10_000))
     make_it_large(world)
     # The small group's leader takes no part in the large group's scrub, so it is done at once.
     quick = leader(world, META_GROUP).host.parts.scrubber
-    leader(world).host.parts.scrubber.rounds.request(GROUP)
+    leader(world).host.parts.scrubber.comparisons.request(GROUP)
     world.until(lambda: open_views(world) == 3)
     quick.close()
     assert scrub(world, META_GROUP).verdict.outcome is Outcome.AGREED
@@ -590,7 +590,7 @@ def test_a_node_runs_no_more_hash_jobs_than_its_limit(monkeypatch: pytest.Monkey
     for member in world.nodes:
         for group, replica in member.host.replicas.items():
             if replica.is_leader:
-                member.host.parts.scrubber.rounds.request(group)
+                member.host.parts.scrubber.comparisons.request(group)
     for _ in range(100):
         world.tick()
         assert all(member.host.parts.scrubber.hashing <= 1 for member in world.nodes)
@@ -599,7 +599,7 @@ def test_a_node_runs_no_more_hash_jobs_than_its_limit(monkeypatch: pytest.Monkey
 def test_a_new_mark_supersedes_the_scrub_in_progress() -> None:
     policy = ScrubPolicy(interval_ticks=20, bytes_per_tick=1)
     world = a_world(policy=policy)
-    rounds = leader(world).host.parts.scrubber.rounds
+    rounds = leader(world).host.parts.scrubber.comparisons
     world.until(lambda: rounds.is_in_progress(GROUP), ticks=500)
     result = scrub(world)
     assert result.verdict.outcome is Outcome.AGREED
@@ -637,7 +637,7 @@ def test_a_damaged_replica_waits_for_a_late_verdict_while_the_leader_replies(mon
         deliver(sender, to, messages)
 
     world.deliver = delay_the_other_hash
-    leader(world).host.parts.scrubber.rounds.request(GROUP)
+    leader(world).host.parts.scrubber.comparisons.request(GROUP)
     world.tick(2 * scrubber.SILENCE_TICKS_MAX)
     assert damaged.problem is None
     deliver(*delayed[0])

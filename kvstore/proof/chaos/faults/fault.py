@@ -14,8 +14,8 @@ from kvstore.proof.chaos.target import ChaosTarget, ClusterPart, NodeState
 
 
 @dataclass(frozen=True, slots=True)
-class ChaosRound:
-    """One round of a chaos run: a fault, and its randomly drawn parameters."""
+class ChaosStep:
+    """One step of a chaos run: a fault, and its randomly drawn parameters."""
 
     number: int
     kind: type[Fault]
@@ -42,7 +42,7 @@ class ChaosContext:
     """What a fault works with: the cluster, its random parameters, and callbacks into the run."""
 
     target: ChaosTarget
-    round: ChaosRound
+    step: ChaosStep
     busiest_leader: Callable[[], Awaitable[str | None]]
     """Returns the node that leads the most partitions, or None if there is no leader."""
     wait_until_healthy: Callable[[], Awaitable[None]]
@@ -55,7 +55,7 @@ class ChaosContext:
         """The network between the nodes."""
         mesh = self.target.mesh
         if mesh is None:
-            raise InvariantViolation(f"{self.round.kind.name} was begun where there is no mesh")
+            raise InvariantViolation(f"{self.step.kind.name} was begun where there is no mesh")
         return mesh
 
 
@@ -87,7 +87,7 @@ class Fault(ABC):
     def __init__(self, context: ChaosContext) -> None:
         self.context = context
         self.target = context.target
-        self.round = context.round
+        self.step = context.step
 
     @classmethod
     def draw_duration_s(cls, random: Random, election_timeout_s: float) -> float:
@@ -101,7 +101,7 @@ class Fault(ABC):
 
     def spares_majority(self, injected: InjectedFault) -> bool:
         """Returns whether every partition keeps a well-connected majority, and so must serve."""
-        return self.can_last and len(injected.targets) == 1 and len(self.round.nodes) >= 3
+        return self.can_last and len(injected.targets) == 1 and len(self.step.nodes) >= 3
 
     @abstractmethod
     async def begin(self) -> InjectedFault:

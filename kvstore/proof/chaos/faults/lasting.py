@@ -45,7 +45,7 @@ class _LastingFault(Fault):
     @property
     def victim(self) -> str:
         """The node that the fault hits."""
-        return self.round.nodes[0]
+        return self.step.nodes[0]
 
     async def heal(self) -> None:
         """Restores all links."""
@@ -59,7 +59,7 @@ class PacketLoss(_LastingFault):
 
     async def begin(self) -> InjectedFault:
         """Drops a share of one node's packets."""
-        share = round(_LOSS[0] + self.round.strength * (_LOSS[1] - _LOSS[0]), 2)
+        share = round(_LOSS[0] + self.step.strength * (_LOSS[1] - _LOSS[0]), 2)
         await self.mesh.filter_link(self.victim, loss(share))
         return InjectedFault((self.victim,), f"{share:.0%} of its packets are lost, each way")
 
@@ -126,11 +126,11 @@ class ThinLinks(_LastingFault):
 
     async def begin(self) -> InjectedFault:
         """Limits every node's link, and starts the bulk writer."""
-        mbit_per_s = round(_MBIT_PER_S[1] - self.round.strength * (_MBIT_PER_S[1] - _MBIT_PER_S[0]))
-        for node in self.round.nodes:
+        mbit_per_s = round(_MBIT_PER_S[1] - self.step.strength * (_MBIT_PER_S[1] - _MBIT_PER_S[0]))
+        for node in self.step.nodes:
             await self.mesh.limit(node, mbit_per_s)
         self._writer = asyncio.create_task(self._write_in_bulk())
-        return InjectedFault(self.round.nodes, f"{mbit_per_s} Mbit/s each, beside a bulk writer")
+        return InjectedFault(self.step.nodes, f"{mbit_per_s} Mbit/s each, beside a bulk writer")
 
     def spares_majority(self, injected: InjectedFault) -> bool:
         """Returns True, because a thin link still connects its node."""

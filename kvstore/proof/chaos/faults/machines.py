@@ -19,7 +19,7 @@ class DiskFull(Fault):
 
     async def begin(self) -> InjectedFault:
         """Fills the disk of one node."""
-        self._victim = victim = self.round.nodes[0]
+        self._victim = victim = self.step.nodes[0]
         await self.target.fill_disk(victim)
         return InjectedFault((victim,), "not a byte is left")
 
@@ -39,8 +39,8 @@ class SlowReads(Fault):
 
     async def begin(self) -> InjectedFault:
         """Delays the reads of one node or of all, by 1 to 20 ms."""
-        random = Random(self.round.strength)
-        nodes = self.round.nodes
+        random = Random(self.step.strength)
+        nodes = self.step.nodes
         self._victims = victims = nodes if random.random() < 0.5 else nodes[:1]
         delay_s = _log_uniform(random, 0.001, 0.02)
         for node in victims:
@@ -64,8 +64,8 @@ class SlowCpu(Fault):
 
     async def begin(self) -> InjectedFault:
         """Lets one node run for a quarter to a twentieth of the time."""
-        self._victim = victim = self.round.nodes[0]
-        share = _log_uniform(Random(self.round.strength), 0.05, 0.25)
+        self._victim = victim = self.step.nodes[0]
+        share = _log_uniform(Random(self.step.strength), 0.05, 0.25)
         await self.target.throttle(victim, share)
         return InjectedFault((victim,), f"runs {share:.0%} of the time")
 
@@ -88,8 +88,8 @@ class MovedClocks(Fault):
 
     async def begin(self) -> InjectedFault:
         """Makes the clocks of one node, or sometimes of all, jump or change their rate."""
-        random = Random(self.round.strength)
-        nodes = self.round.nodes
+        random = Random(self.step.strength)
+        nodes = self.step.nodes
         self._victims = victims = nodes if random.random() < 0.3 else nodes[:1]
         descriptions = []
         for node in victims:

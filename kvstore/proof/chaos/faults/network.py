@@ -36,8 +36,8 @@ class NetworkPartition(_LinkFault):
 
     async def begin(self) -> InjectedFault:
         """Cuts all links between a minority and the other nodes."""
-        nodes = self.round.nodes
-        count = max(1, round(self.round.strength * ((len(nodes) - 1) // 2)))
+        nodes = self.step.nodes
+        count = max(1, round(self.step.strength * ((len(nodes) - 1) // 2)))
         minority, majority = nodes[:count], nodes[count:]
         pairs = [
             pair for one, other in product(minority, majority) for pair in both_ways(one, other)
@@ -53,8 +53,8 @@ class OneWayPartition(_LinkFault):
 
     async def begin(self) -> InjectedFault:
         """Cuts one node's outgoing direction to one or all peers."""
-        sender, *others = self.round.nodes
-        receivers = others if self.round.strength < 0.5 else others[:1]
+        sender, *others = self.step.nodes
+        receivers = others if self.step.strength < 0.5 else others[:1]
         await self.context.mesh.cut([(sender, other) for other in receivers])
         return InjectedFault(
             (sender,), f"{sender} is not heard by {' '.join(receivers)}, and hears them"
@@ -72,7 +72,7 @@ class IsolateNode(Fault):
 
     async def begin(self) -> InjectedFault:
         """Disconnects one node."""
-        self._victim = victim = self.round.nodes[0]
+        self._victim = victim = self.step.nodes[0]
         await self.target.cut_off(victim)
         return InjectedFault((victim,), "from the other nodes and from the clients")
 
@@ -90,7 +90,7 @@ class BridgePartition(_LinkFault):
 
     async def begin(self) -> InjectedFault:
         """Cuts the links between the two halves."""
-        bridge, *others = self.round.nodes
+        bridge, *others = self.step.nodes
         one, other = others[: len(others) // 2], others[len(others) // 2 :]
         pairs = [pair for sided in product(one, other) for pair in both_ways(*sided)]
         await self.context.mesh.cut(pairs)
@@ -106,8 +106,8 @@ class SlowLinks(_LinkFault):
 
     async def begin(self) -> InjectedFault:
         """Slows one node's links, by an amount that the fault's random strength determines."""
-        victim, *others = self.round.nodes
-        strength = self.round.strength
+        victim, *others = self.step.nodes
+        strength = self.step.strength
         delay_s = _DELAY_S[0] + strength * (_DELAY_S[1] - _DELAY_S[0])
         bytes_per_s = _BYTES_PER_S[1] - strength * (_BYTES_PER_S[1] - _BYTES_PER_S[0])
         pairs = [pair for other in others for pair in both_ways(victim, other)]
@@ -126,11 +126,11 @@ class ResetConnections(Fault):
 
     async def begin(self) -> InjectedFault:
         """Starts resetting the connections of random pairs."""
-        random = Random(self.round.strength)
-        longest_s = _RESET_EVERY_S[1] * max(0.2, self.round.strength)
+        random = Random(self.step.strength)
+        longest_s = _RESET_EVERY_S[1] * max(0.2, self.step.strength)
         self._task = asyncio.create_task(self._reset(random, longest_s))
         detail = f"a pair of nodes, the next after at most {1000 * longest_s:.0f} ms"
-        return InjectedFault(self.round.nodes, detail)
+        return InjectedFault(self.step.nodes, detail)
 
     async def heal(self) -> None:
         """Stops resetting connections."""
@@ -140,7 +140,7 @@ class ResetConnections(Fault):
                 await self._task
 
     async def _reset(self, random: Random, longest_s: float) -> None:
-        pairs = list(permutations((*self.round.nodes, CLIENTS), 2))
+        pairs = list(permutations((*self.step.nodes, CLIENTS), 2))
         while True:
             await self.context.mesh.reset(*random.choice(pairs))
             await asyncio.sleep(random.uniform(_RESET_EVERY_S[0], longest_s))

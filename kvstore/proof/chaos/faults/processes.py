@@ -23,7 +23,7 @@ class _SingleNodeFault(Fault):
 
     async def choose_victim(self) -> str:
         """Returns the node to inject the fault into: a random one."""
-        return self.round.nodes[0]
+        return self.step.nodes[0]
 
     async def _restore_victim(self, restore: Callable[[str], Awaitable[None]]) -> None:
         """Restores the affected node, if any, by calling `restore`."""
@@ -37,7 +37,7 @@ class _LeaderFault(_SingleNodeFault):
 
     async def choose_victim(self) -> str:
         """Returns the node that leads the most partitions, or a random node if none leads."""
-        return await self.context.busiest_leader() or self.round.nodes[0]
+        return await self.context.busiest_leader() or self.step.nodes[0]
 
 
 class Kill(_SingleNodeFault):
@@ -73,7 +73,7 @@ class Pause(_SingleNodeFault):
         self._victim = victim = await self.choose_victim()
         await self.target.pause(victim)
         self.context.record_state(victim, NodeState.PAUSED)
-        timeouts = self.round.duration_s * 1000 / self.target.election_timeout_ms
+        timeouts = self.step.duration_s * 1000 / self.target.election_timeout_ms
         return InjectedFault((victim,), f"for {timeouts:.2f} election timeouts")
 
     async def heal(self) -> None:
@@ -104,15 +104,15 @@ class RestartAll(Fault):
 
     async def begin(self) -> InjectedFault:
         """Kills all nodes."""
-        for node in self.round.nodes:
+        for node in self.step.nodes:
             await self.target.kill(node)
             self.context.record_state(node, NodeState.DOWN)
-        return InjectedFault(self.round.nodes, "SIGKILL of all")
+        return InjectedFault(self.step.nodes, "SIGKILL of all")
 
     async def heal(self) -> None:
         """Starts all nodes that are down."""
         await self.target.start_all()
-        for node in self.round.nodes:
+        for node in self.step.nodes:
             self.context.record_state(node, NodeState.RUNNING)
 
 
@@ -130,13 +130,13 @@ class RollingRestart(RestartAll):
 
     async def begin(self) -> InjectedFault:
         """Restarts each node, and waits for the cluster to recover before the next."""
-        for node in self.round.nodes:
+        for node in self.step.nodes:
             await self.target.stop(node)
             self.context.record_state(node, NodeState.DOWN)
             await self.target.start(node)
             self.context.record_state(node, NodeState.RUNNING)
             await self.context.wait_until_healthy()
-        return InjectedFault(self.round.nodes, "SIGTERM and start, one after the other")
+        return InjectedFault(self.step.nodes, "SIGTERM and start, one after the other")
 
 
 class Wipe(Kill):
@@ -166,7 +166,7 @@ class PowerCutAll(RestartAll):
 
     async def begin(self) -> InjectedFault:
         """Cuts the power of all nodes."""
-        return await _cut_power(self.context, self.round.nodes)
+        return await _cut_power(self.context, self.step.nodes)
 
 
 class PowerCut(Kill):

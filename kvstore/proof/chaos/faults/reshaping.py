@@ -44,7 +44,7 @@ class DrainNode(JoinNode):
     async def begin(self) -> InjectedFault:
         """Adds a node, drains an old node, and waits until the old node is empty."""
         new = await self._add()
-        self._victim = victim = self.round.nodes[0]
+        self._victim = victim = self.step.nodes[0]
         await self.target.drain(victim)
         await self.target.wait_until_drained(victim)
         return InjectedFault((victim, new), "the first is drained; the second joined to take over")
@@ -67,7 +67,7 @@ class ReplaceNode(JoinNode):
     async def begin(self) -> InjectedFault:
         """Adds a node, kills an old one, and waits until its replicas have moved."""
         new = await self._add()
-        self._victim = victim = self.round.nodes[0]
+        self._victim = victim = self.step.nodes[0]
         await self.target.kill(victim)
         self.context.record_state(victim, NodeState.DOWN)
         await self.target.wait_until_drained(victim)

@@ -8,8 +8,8 @@ entry, and the leader compares the hashes.
                                          or a timeout
 ```
 
-One such comparison (a round) ends without a verdict if its leader loses leadership. The next
-leader schedules its rounds based on the last verdict that it has received.
+A comparison ends without a verdict if its leader loses leadership. The next leader schedules its
+comparisons based on the last verdict that it has received.
 """
 
 from __future__ import annotations
@@ -53,17 +53,17 @@ class ScrubResult:
 
 
 @dataclass(slots=True)
-class _ScrubRound:
+class _Comparison:
     term: Term
     index: Index
     was_requested: bool
     hashes: dict[MemberId, int | None] = field(default_factory=dict)
     age_ticks: int = 0
     ticks_max: int | None = None
-    """The round's timeout, set once the leader has finished its own hash."""
+    """The comparison's timeout, set once the leader has finished its own hash."""
 
 
-class ScrubRounds:
+class ScrubComparisons:
     """Runs the replica comparisons (scrubs) of the groups led here. Time is measured in ticks."""
 
     def __init__(
@@ -83,9 +83,9 @@ class ScrubRounds:
         self._mark_dirty = shared.scheduler.mark_dirty
         self._on_verdict = on_verdict
         self._ticks = 0
-        # Requested rounds, in order of request.
+        # Requested comparisons, in order of request.
         self._requested: dict[GroupId, None] = {}
-        self._rounds: dict[GroupId, _ScrubRound] = {}
+        self._running: dict[GroupId, _Comparison] = {}
         self._due: dict[GroupId, int] = {}
         self._results: dict[GroupId, ScrubResult] = {}
 
@@ -96,12 +96,12 @@ class ScrubRounds:
 
     def is_in_progress(self, group: GroupId) -> bool:
         """Whether a scrub of `group` is requested or running."""
-        return group in self._requested or group in self._rounds
+        return group in self._requested or group in self._running
 
     @property
     def in_progress(self) -> list[GroupId]:
         """The groups with a running scrub."""
-        return list(self._rounds)
+        return list(self._running)
 
     def result(self, group: GroupId) -> ScrubResult | None:
         """Returns the last verdict that this node reached as the leader of `group`."""
@@ -114,70 +114,74 @@ class ScrubRounds:
 
     def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed."""
-        for known in (self._requested, self._rounds, self._due, self._results):
+        for known in (self._requested, self._running, self._due, self._results):
             known.pop(group, None)
 
     def tick(self) -> None:
         """Ends replica comparisons (scrubs) that timed out, and starts requested or due ones."""
         self._ticks += 1
-        for group, round_ in list(self._rounds.items()):
-            if not self._still_leads(group, round_.term):
-                del self._rounds[group]
+        for group, comparison in list(self._running.items()):
+            if not self._still_leads(group, comparison.term):
+                del self._running[group]
                 continue
-            round_.age_ticks += 1
-            self._end_if_complete(group, round_)
+            comparison.age_ticks += 1
+            self._end_if_complete(group, comparison)
         if self._requested:
             self._begin_requested()
-        elif not self._rounds and self._ticks % _CHECK_TICKS == 0:
+        elif not self._running and self._ticks % _CHECK_TICKS == 0:
             self._begin_due()
 
     def on_hash(self, group: GroupId, message: ScrubHash) -> None:
         """Records and acknowledges the state hash of a member, which may be this node itself."""
-        round_, replica = self._rounds.get(group), self._replicas[group]
-        if round_ is None or (round_.term, round_.index) != (message.term, message.index):
+        comparison, replica = self._running.get(group), self._replicas[group]
+        if comparison is None or (comparison.term, comparison.index) != (
+            message.term,
+            message.index,
+        ):
             if message.sender != replica.me:
                 self._reply_to_late_hash(group, message)
             return
         if message.sender in replica.members:
-            round_.hashes[message.sender] = message.hash
+            comparison.hashes[message.sender] = message.hash
         if message.sender == replica.me:
-            self._set_timeout(round_, replica.me)
+            self._set_timeout(comparison, replica.me)
         else:
             self._reply(group, message, Outcome.PENDING)
-        self._end_if_complete(group, round_)
+        self._end_if_complete(group, comparison)
 
     def skip_own_hash(self, group: GroupId) -> None:
         """Records that this node cannot hash its own replica of `group` in the running scrub."""
-        round_ = self._rounds.get(group)
-        if round_ is not None:
-            self._set_timeout(round_, self._replicas[group].me)
+        comparison = self._running.get(group)
+        if comparison is not None:
+            self._set_timeout(comparison, self._replicas[group].me)
 
-    def _set_timeout(self, round_: _ScrubRound, me: MemberId) -> None:
-        if round_.hashes.get(me, 0) is None:
+    def _set_timeout(self, comparison: _Comparison, me: MemberId) -> None:
+        if comparison.hashes.get(me, 0) is None:
             # This node is about to stop.
-            round_.ticks_max = round_.age_ticks
-        elif round_.ticks_max is None:
-            round_.ticks_max = TIMEOUT_FACTOR * round_.age_ticks + GRACE_TICKS
+            comparison.ticks_max = comparison.age_ticks
+        elif comparison.ticks_max is None:
+            comparison.ticks_max = TIMEOUT_FACTOR * comparison.age_ticks + GRACE_TICKS
 
     def _still_leads(self, group: GroupId, term: Term) -> bool:
         replica = self._replicas[group]
         return replica.is_leader and replica.core.term == term
 
-    def _end_if_complete(self, group: GroupId, round_: _ScrubRound) -> None:
+    def _end_if_complete(self, group: GroupId, comparison: _Comparison) -> None:
         replica = self._replicas[group]
-        ticks_max = round_.ticks_max
+        ticks_max = comparison.ticks_max
         if ticks_max is None or (
-            round_.age_ticks < ticks_max
+            comparison.age_ticks < ticks_max
             and any(
-                member not in round_.hashes and not self._admission.is_silent(replica_of(member))
+                member not in comparison.hashes
+                and not self._admission.is_silent(replica_of(member))
                 for member in replica.members
             )
         ):
             return
-        del self._rounds[group]
-        found = compare_hashes(replica.core.configuration, round_.hashes)
+        del self._running[group]
+        found = compare_hashes(replica.core.configuration, comparison.hashes)
         members = tuple(sorted(replica.members))
-        result = ScrubResult(round_.term, round_.index, found, round_.hashes, members)
+        result = ScrubResult(comparison.term, comparison.index, found, comparison.hashes, members)
         self._results[group] = result
         for member in members:
             if member != replica.me:
@@ -187,7 +191,9 @@ class ScrubRounds:
     def _begin_requested(self) -> None:
         """Starts the requested scrubs. Each replaces any periodic scrub of its group."""
         for group in list(self._requested):
-            in_flight = [each for each, round_ in self._rounds.items() if round_.was_requested]
+            in_flight = [
+                each for each, comparison in self._running.items() if comparison.was_requested
+            ]
             if not self._replicas[group].is_leader:
                 del self._requested[group]
             elif len(in_flight) >= REQUESTED_MAX:
@@ -222,7 +228,7 @@ class ScrubRounds:
             index = replica.core.propose(encode_mark(at_full_speed=was_requested))
         except ProposalRefused:
             return False
-        self._rounds[group] = _ScrubRound(replica.core.term, index, was_requested)
+        self._running[group] = _Comparison(replica.core.term, index, was_requested)
         self._mark_dirty(replica)
         return True
 

@@ -1,4 +1,4 @@
-"""Fault rounds: an injected fault is always healed, even after an error."""
+"""Fault steps: an injected fault is always healed, even after an error."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.errors import Unavailable
-from kvstore.proof.chaos.faults.fault import ChaosRound, Fault
+from kvstore.proof.chaos.fault_runner import FaultRunner
+from kvstore.proof.chaos.faults.fault import ChaosStep, Fault
 from kvstore.proof.chaos.faults.machines import MovedClocks
 from kvstore.proof.chaos.faults.processes import Kill, LeaderPause, Pause, RestartAll
 from kvstore.proof.chaos.recorder import EVENTS_FILE, ChaosRecorder
-from kvstore.proof.chaos.rounds import FaultRunner
 from kvstore.proof.chaos.target import NodeState
 from kvstore.proof.chaos.watcher import (
     LeaderMonitor,
@@ -64,15 +64,15 @@ class World:
         self.folder = folder
         self.recorder = ChaosRecorder(folder)
         self.watcher = HealthyMonitor(AsyncClient("127.0.0.1:1"), self.recorder)
-        self.rounds = FaultRunner(target, self.recorder, InstantProber(), self.watcher)
+        self.runner = FaultRunner(target, self.recorder, InstantProber(), self.watcher)
 
     async def run(self, kind: type[Fault]) -> None:
-        round_ = ChaosRound(4, kind, ("n3", "n1", "n2"), duration_s=0.0, calm_s=0.0, strength=0.5)
+        step = ChaosStep(4, kind, ("n3", "n1", "n2"), duration_s=0.0, calm_s=0.0, strength=0.5)
 
         async def wait(_wait_s: float) -> None:
             await asyncio.sleep(0)
 
-        await self.rounds.run(round_, wait)
+        await self.runner.run(step, wait)
 
     def events(self) -> list[dict[str, Any]]:
         self.recorder.flush()
@@ -116,8 +116,8 @@ def test_a_lasting_fault_is_a_violation_if_a_key_is_not_served_after_the_time_to
     async def run() -> World:
         world = World(tmp_path, FakeTarget())
         service = ServiceProber(StuckClient(stuck_s), [b"fine", b"stuck"])
-        rounds = FaultRunner(world.target, world.recorder, InstantProber(), world.watcher, service)
-        await rounds.run(ChaosRound(4, Kill, ("n3", "n1", "n2"), 60.0, 0.0, 0.5), asyncio.sleep)
+        steps = FaultRunner(world.target, world.recorder, InstantProber(), world.watcher, service)
+        await steps.run(ChaosStep(4, Kill, ("n3", "n1", "n2"), 60.0, 0.0, 0.5), asyncio.sleep)
         world.recorder.close()
         return world
 
@@ -149,7 +149,7 @@ def test_a_cluster_whose_writes_take_a_second_counts_as_recovered() -> None:
     assert virtual_time.run(run())
 
 
-async def test_a_round_is_recorded_from_injection_to_recovery(world: World) -> None:
+async def test_a_step_is_recorded_from_injection_to_recovery(world: World) -> None:
     await world.run(Kill)
     assert world.target.done == ["kill n3", "start n3"]
     events_by_name = {each["event"]: each for each in world.events()}
@@ -160,7 +160,7 @@ async def test_a_round_is_recorded_from_injection_to_recovery(world: World) -> N
     assert since == ["begin", "end"]
     states = [each["state"] for each in world.events() if each["event"] == "node"]
     assert states == ["down", "running"]
-    assert world.rounds.states["n3"] is NodeState.RUNNING
+    assert world.runner.states["n3"] is NodeState.RUNNING
     assert summary_of([], read_events(world.folder)).faults == {"kill": 1}
 
 
@@ -172,7 +172,7 @@ async def test_an_outage_that_outlasts_its_fault_is_timed_too(world: World) -> N
 
     prober = RecoveryProber(WaitsForTheNode(), [b"key"])
     prober.start()
-    world.rounds = FaultRunner(world.target, world.recorder, prober, world.watcher)
+    world.runner = FaultRunner(world.target, world.recorder, prober, world.watcher)
     await world.run(Kill)
     await prober.close()
     times = {each["since"]: each["after_ms"] for each in world.events() if "since" in each}
@@ -191,24 +191,24 @@ async def test_a_partially_injected_fault_is_healed(tmp_path: Path, failing: lis
     with pytest.raises(Unavailable, match="kill n1 did not work"):
         await world.run(RestartAll)
     assert world.target.done == ["kill n3", "kill n1"]
-    await world.rounds.heal()
+    await world.runner.heal()
     assert world.target.done[-1] == "start all"
 
 
-async def test_a_round_that_an_error_cut_short_leaves_readable_events(world: World) -> None:
+async def test_a_step_that_an_error_cut_short_leaves_readable_events(world: World) -> None:
     async def fail(_wait_s: float) -> None:
         raise Unavailable("cut short")
 
     with pytest.raises(Unavailable):
-        await world.rounds.run(ChaosRound(4, Kill, ("n3",), 0.0, 0.0, 0.5), fail)
-    await world.rounds.heal()
+        await world.runner.run(ChaosStep(4, Kill, ("n3",), 0.0, 0.0, 0.5), fail)
+    await world.runner.heal()
     world.recorder.flush()
     assert read_events(world.folder).faults[0].after_end_ms is not None
 
 
 async def test_a_fault_is_healed_only_once(world: World) -> None:
     await world.run(Pause)
-    await world.rounds.heal()
+    await world.runner.heal()
     assert world.target.done == ["pause n3", "resume n3"]
 
 
@@ -217,7 +217,7 @@ async def test_a_node_that_exited_unexpectedly_raises_an_error(
 ) -> None:
     world.target.crash_report = "n1 exited although no fault stopped it"
     with pytest.raises(Unavailable, match="n1 exited"):
-        await world.rounds.raise_if_node_crashed()
+        await world.runner.raise_if_node_crashed()
 
 
 @pytest.mark.parametrize(
@@ -236,13 +236,13 @@ def test_an_election_without_a_fault_is_needless_unless_the_preferred_leader_win
 
 async def test_the_cluster_is_calm_only_while_healthy_and_without_a_fault(world: World) -> None:
     seen = [world.watcher.is_calm]
-    await world.rounds.wait_until_healthy()
+    await world.runner.wait_until_healthy()
     seen.append(world.watcher.is_calm)
 
     async def wait(_wait_s: float) -> None:
         seen.append(world.watcher.is_calm)
 
-    await world.rounds.run(ChaosRound(4, Pause, ("n3",), 0.0, 0.0, 0.5), wait)
+    await world.runner.run(ChaosStep(4, Pause, ("n3",), 0.0, 0.0, 0.5), wait)
     assert [*seen, world.watcher.is_calm] == [False, True, False, True]
 
 
@@ -254,9 +254,9 @@ async def test_a_slow_status_is_awaited_for_longer(
     async def slow_poll(timeout_s: float) -> ClusterStatus | None:
         return await healthy() if timeout_s > 0.02 else None
 
-    monkeypatch.setattr("kvstore.proof.chaos.rounds.POLL_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("kvstore.proof.chaos.fault_runner.POLL_TIMEOUT_S", 0.01)
     monkeypatch.setattr(world.watcher, "poll", slow_poll)
-    await world.rounds.wait_until_healthy()
+    await world.runner.wait_until_healthy()
     assert world.watcher.is_calm
 
 

@@ -1,4 +1,4 @@
-"""Chaos rounds: each injects a fault for a while, heals it and awaits recovery."""
+"""Chaos steps: each injects a fault for a while, heals it and awaits recovery."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from dataclasses import asdict
 from typing import Final
 
 from kvstore.errors import Unavailable
-from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosRound, Fault, InjectedFault
+from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosStep, Fault, InjectedFault
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart, NodeState
 from kvstore.proof.chaos.watcher import (
@@ -63,53 +63,53 @@ class FaultRunner:
         self.current_fault: str = ""
         """A description of the active fault, or empty if there is none."""
 
-    async def run(self, round_: ChaosRound, wait: InterruptibleSleep) -> None:
+    async def run(self, step: ChaosStep, wait: InterruptibleSleep) -> None:
         """Injects one fault, holds it by awaiting `wait`, heals it, and waits for recovery.
 
         Raises KVStoreError if the cluster does not recover.
         """
         context = ChaosContext(
             self._target,
-            round_,
+            step,
             self._watcher.busiest_leader,
             self.wait_until_healthy,
             self._record_node_state,
         )
-        fault, name = round_.kind(context), round_.kind.name
+        fault, name = step.kind(context), step.kind.name
         self.current_fault = f"{name} begins"
         self._watcher.is_calm = False
         begun_ns = self._recorder.now_ns()
         self._fault, self._has_begun = fault, False
-        if round_.kind.breaks in _NETWORK_PARTS:
+        if step.kind.breaks in _NETWORK_PARTS:
             self.connected_since_s = math.inf
-        if round_.kind.breaks is ClusterPart.CLOCKS:
+        if step.kind.breaks is ClusterPart.CLOCKS:
             self._recorder.expiries.clocks_steady_since_ns = math.inf
         injected = await fault.begin()
         self._has_begun = True
-        self.injected_kinds.add(round_.kind)
+        self.injected_kinds.add(step.kind)
         self.current_fault = f"{name} of {', '.join(injected.targets)}: {injected.detail}"
         self._recorder.event(
             "fault-begins",
             begun_ns,
             fault=name,
             targets=list(injected.targets),
-            id=round_.number,
+            id=step.number,
             detail=injected.detail,
         )
         timer = None if fault.ends_within_begin else self._prober.start_timer()
         if timer is not None and fault.acts_at_once:
             timer.began_ns = begun_ns
-        if self._service and round_.duration_s > SETTLE_S and fault.spares_majority(injected):
-            result = await self._service.probe_during(wait(round_.duration_s))
-            self._record_service(round_, injected, result)
+        if self._service and step.duration_s > SETTLE_S and fault.spares_majority(injected):
+            result = await self._service.probe_during(wait(step.duration_s))
+            self._record_service(step, injected, result)
         else:
-            await wait(round_.duration_s)
-        has_resumed = self._record_recovery(round_.number, "begin", timer)
+            await wait(step.duration_s)
+        has_resumed = self._record_recovery(step.number, "begin", timer)
         try:
             await self.heal()
         finally:
             if not has_resumed:  # the outage has outlasted the fault
-                self._record_recovery(round_.number, "begin", timer)
+                self._record_recovery(step.number, "begin", timer)
 
     async def heal(self) -> None:
         """Undoes the active fault, if any, and waits until the cluster has recovered."""
@@ -119,7 +119,7 @@ class FaultRunner:
             return
         self.current_fault = f"recovering from {fault.name}"
         if self._has_begun:
-            self._recorder.event("fault-ends", id=fault.round.number)
+            self._recorder.event("fault-ends", id=fault.step.number)
         timer = self._prober.start_timer()
         await fault.heal()
         if fault.breaks is ClusterPart.CLOCKS:
@@ -129,7 +129,7 @@ class FaultRunner:
         if fault.breaks in _NETWORK_PARTS:
             self.connected_since_s = time.monotonic()
         if self._has_begun:
-            self._record_recovery(fault.round.number, "end", timer)
+            self._record_recovery(fault.step.number, "end", timer)
         self.current_fault = ""
 
     async def wait_until_healthy(self, *, only_writes: bool = False) -> None:
@@ -174,13 +174,13 @@ class FaultRunner:
         return True
 
     def _record_service(
-        self, round_: ChaosRound, injected: InjectedFault, result: ServiceResult
+        self, step: ChaosStep, injected: InjectedFault, result: ServiceResult
     ) -> None:
         """Records how the cluster served during a fault, and a violation if a request failed."""
-        self._recorder.event("service", id=round_.number, **asdict(result))
+        self._recorder.event("service", id=step.number, **asdict(result))
         if result.failed:
             detail = (
-                f"{SETTLE_S:.0f} s into {round_.kind.name} of {', '.join(injected.targets)} and"
+                f"{SETTLE_S:.0f} s into {step.kind.name} of {', '.join(injected.targets)} and"
                 f" later, {result.failed} of {result.requests} requests did not succeed within"
                 f" {BOUND_S:.0f} s. The last error: {result.last_error}"
             )
