@@ -31,7 +31,7 @@ def add_user_add(parser: Parser) -> None:
     examples:
       kvstore user add alice
 
-    Like all changes of users and roles, the command can be repeated, returns when all reachable
+    The command can be repeated. Like all changes of users and roles, it returns when all reachable
     nodes have applied the change, and confirms it on standard error.
 
     JSON: {"user"}.

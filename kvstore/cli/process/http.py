@@ -49,8 +49,10 @@ def add_http(parser: Parser) -> None:
     An idle watch gets a comment every 15 s. If the gateway can read from none of its partitions
     then, the watch ends with a problem event 8 s later. While only some are unavailable, the watch
     waits for them. A watch that cannot start gets status 200 and a problem event, because
-    EventSource gives up on an error status. The headers X-Accel-Buffering and Cache-Control tell
-    proxies not to hold events back.
+    EventSource gives up on an error status.
+
+    The headers "X-Accel-Buffering: no" and "Cache-Control: no-transform" tell proxies not to hold
+    events back.
 
     Credentials that are no kvstore token, such as the password of a proxy, count as anonymous.
     Revoking a token ends its watches. Browsers download values, and never run them.
