@@ -33,6 +33,10 @@ def add_create(parser: Parser) -> None:
       kvstore certs create certs --users ada
 
     The certificate of a node always includes localhost, 127.0.0.1, ::1 and the node's name.
+
+    A certificate and its key are replaced together, even if the power fails. After an interruption,
+    both may be symbolic links into a hidden directory, until you run the command again. On Windows,
+    and on file systems without links, they are replaced one after the other.
     """
     parser.add_argument("folder", metavar="DIR", type=Path, help="The folder of the certificates.")
     parser.option("--nodes NAME,…", "Names of nodes, as in --node-id.")

@@ -31,6 +31,18 @@ def add_dashboard(parser: Parser) -> None:
       kvstore dashboard --endpoints 10.0.0.1:7001 --listen 127.0.0.1:8080
       kvstore dashboard --allow-changes
 
+    The page needs a browser of 2024 or later, and loads nothing from other hosts. It shows no
+    values, and no keys but the hot ones, which need the right to read all keys. In the ring of
+    partitions, leaders are outside and followers inside, and hollow replicas are on nodes that do
+    not respond. Latencies are measured on the nodes. If no node responds, the page dims its last
+    figures, and says how old they are. The command polls all nodes every 2 s while any page is
+    open, and otherwise every 15 s.
+
+    The page has no password and no encryption, but other websites in your browser cannot read it.
+    With --allow-changes, it can drain nodes, pause rebalancing and spread leaders, each after a
+    confirmation. The printed address then contains a secret. On a shared machine, add --no-browser,
+    because other users could see that address in the process list.
+
     JSON: {"address"}.
     """
     text = "Where to serve the page. [default: 127.0.0.1:7070, or the next free port]"

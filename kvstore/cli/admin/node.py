@@ -32,6 +32,11 @@ def add_ok_to_stop(parser: Parser) -> None:
       kvstore node ok-to-stop n2 n5
       kvstore node ok-to-stop --zone eu-west-1a
 
+    A group whose members are changing needs that majority before and after the change. Whatever is
+    unknown counts as down, so each remaining node must sync its disk within 2 s of the question.
+    Nodes before 0.9.0 skip that test. kvstore status and the dashboard try each node and each zone
+    in the same way, to say which losses the cluster survives.
+
     JSON: {"ok", "nodes", "would_stop", "reasons"}.
     """
     parser.add_argument("nodes", metavar="NODE", nargs="*", help="The nodes to stop together.")

@@ -62,6 +62,20 @@ def add_recover(parser: Parser) -> None:
     The exit code is 5 if a node in --lost responds, or if every Raft group still has a majority. It
     is 3 if a node that is not in --lost does not respond within --timeout.
 
+    The command looks for survivors at the endpoints, in the newest cluster map, and among the nodes
+    that have called a survivor. It names the keys of half-applied transactions only if you may read
+    all keys. A commit that began before the recovery is refused afterwards, and near caches start
+    anew. Revisions jump by the clock of the machine that runs the command.
+
+    A lost node that returns keeps its data, and exits when it reaches the recovered cluster, unless
+    the lost nodes have meanwhile removed the survivors. If two parts were recovered separately,
+    nodes and clients that reach both refuse requests. However, a node looks only for the nodes that
+    existed when it joined, so one part may serve without a warning.
+
+    After a rollback, a node whose volume is older than the others may find that it has lost
+    acknowledged entries, and then rebuilds its data. If the others have gone on without the writes
+    of the newest volume, its node keeps the data, exits with code 2, and says what to do.
+
     JSON: {"recovered", "changed", "nodes", "lost", "complete", "at_risk", "empty", "copies":
     [{"partition", "node", "term", "index", "age_s"}], "tokens_revoked", "partial_transactions":
     [{"name", "partition", "key", "certain"}]}. The partitions in "complete" lose nothing, those in

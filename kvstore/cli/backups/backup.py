@@ -57,6 +57,11 @@ def add_backup(parser: Parser) -> None:
     code 0. Exit code 2 means that the directory has another writer, or the backup of another
     cluster.
 
+    Only you can read a new backup. Keys keep their remaining TTL. A continuous backup of an idle
+    cluster stores only the daily base, and one state after each interruption. Its files stay for up
+    to about a day longer than --keep. Its times come from the clock of this machine, but a wrong
+    clock deletes nothing early.
+
     JSON: {"file", "cluster_id", "written_by", "taken", "records", "snapshot", "has_users",
     "partitions": [{"partition", "applied_index", "revision", "records"}], "file_hash", "bytes",
     "seconds"}.
@@ -167,6 +172,22 @@ def add_restore(parser: Parser) -> None:
       1  --check: FILE is damaged or truncated; --verify: the cluster differs from FILE
       2  FILE is not a backup or has a newer format; --at is in a gap, or needs a damaged file
       5  a key prevents the restore, and is named; --resume found other data in the cluster
+
+    Without --replace, --prefix only adds missing keys, and refuses if any key was added or changed
+    since the backup. Old pub/sub messages are not published again. --list reads only the newest 500
+    files or 64 MiB, and in a local directory compares only the newest 10,000 sizes.
+
+    An admin's restore lists the users and roles that differ from the cluster's. Restored users get
+    the rights that their roles have in the cluster. Any other user needs the right to read all keys
+    and to write those of FILE, and the command then skips users and roles.
+
+    Revisions jump to this machine's Unix time in microseconds, so its clock matters if you restore
+    or recover more than once. The jump needs an admin, or a user who may write all keys. Otherwise
+    the command warns, and each partition refuses an old fencing token only after a new holder of
+    the lock has written there.
+
+    With the backup of a standby, --missing-in repeats changes only within the mirrored prefix, and
+    also deletes the keys that have expired in the standby.
 
     JSON: {"records", "put", "seconds", "records_per_second", "contents_hash", "verified", "users",
     "roles"}, where the last two count what the restore added. --check prints the JSON of kvstore

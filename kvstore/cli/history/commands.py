@@ -90,6 +90,24 @@ def add_undo(parser: Parser) -> None:
     undone" with the numbers of keys, or that nothing was undone. The exit code is 2 for a time that
     the backup does not cover, and 5 if only kvstore restore --replace can help.
 
+    The backup records the cluster's state once a second, in a mark. If you type a time yourself,
+    the undo starts at the last mark before --since, and ends at the last mark before --until. It
+    also includes a mark that follows within 1.5 s, in two cases: if --since is at most 1.5 s before
+    --until, or if selected keys without a TTL changed in the 1.5 s before --until. Otherwise the
+    changes of that mark stay, and the plan names the --until that includes them. The plan warns of
+    writes from before --since only if their mark follows within 10 s. So if the backup has a longer
+    --interval, use the times from kvstore history.
+
+    A renewed TTL counts as a later write, but an expiry does not. If all keys are already back, as
+    in a second run, the undo succeeds and changes nothing. An undo obeys read-only prefixes. If an
+    error ends --in-batches after some keys are back, the command says how many, and exits with code
+    4.
+
+    Three kinds of later deletes leave no trace in the backup, so the undo brings their keys back.
+    The first is the delete of an absent key. The second is a delete between the same two marks as
+    the key's expiry. The third is a put followed by a delete, either during the undo's commit or in
+    a gap after which the backup needed a new base.
+
     JSON: {"restored", "deleted", "unchanged", "changed_later", "left_to_expire",
     "left_with_longer_ttl", "dry_run", "skipped_keys"}.
     """

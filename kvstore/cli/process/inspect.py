@@ -44,6 +44,19 @@ def add_inspect(parser: Parser) -> None:
       kvstore inspect /var/lib/kvstore
       kvstore inspect /var/lib/kvstore --entries meta
       kvstore inspect /var/lib/kvstore --entries 3 --output json | jq 'select(.term > 7)'
+
+    Damage is named by file and byte offset. A segment of the log is whole, torn, damaged,
+    unreadable, missing or released. A torn end is a last write that was never acknowledged, and the
+    next start removes it. The exit code is 2 if DIR is not a data directory, has a newer format, or
+    is in use.
+
+    --entries prints the index, term, kind, size and effect of each entry, separated by tabs. It
+    shortens long keys and commands, and leaves out entries that a later leader has overwritten.
+
+    JSON: {"directory", "format", "node", "cluster_id", "replica_id", "damaged", "log": {"format",
+    "bytes", "spares", "segments": […]}, "groups": […], "findings": [{"file", "byte", "damage",
+    "problem", "meaning"}], "notes": […]}. With --entries, each line is {"index", "term", "kind",
+    "bytes"}, with "operation_count" and "operations" for commands, and "what" for other entries.
     """
     parser.add_argument("directory", metavar="DIR", help="The node's --data-dir.")
     text = "List the log entries of one group: a partition's number, or meta."

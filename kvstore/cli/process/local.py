@@ -50,6 +50,12 @@ def add_up(parser: Parser) -> None:
       kvstore local up --redis --http --backup
       kvstore local up --redis-prefix '{jobs}/' --value-bytes-max 4MiB
       export KVSTORE_ENDPOINTS=$(kvstore local up --base-port 0)
+
+    The folder is by default kvstore/local in $XDG_STATE_HOME or ~/.local/state. It holds
+    cluster.json, and node.log and data/ for each node. --secure puts the certificates into certs/,
+    and creates the user admin, who may do everything.
+
+    JSON: {"endpoints", "nodes"}.
     """
     parser.option("--nodes N", "Number of nodes. [default: 3]", integer())
     parser.option("--partitions N", "Number of partitions. [default: 16]", integer())
@@ -191,6 +197,8 @@ def add_status(parser: Parser) -> None:
     examples:
       kvstore local status
       kvstore local status --output json
+
+    JSON: one line of {"node", "state", "serving", "address", "pid"} for each node.
     """
     add_data_dir(parser)
     parser.set_defaults(run=_status)

@@ -19,6 +19,8 @@ def add_local_add(parser: Parser) -> None:
     examples:
       kvstore local add
       kvstore local add n5
+
+    JSON: {"node", "address"}.
     """
     parser.add_argument(
         "node", metavar="NODE", nargs="?", help="Its name. [default: the next one, such as n4]"

@@ -78,6 +78,14 @@ def add_serve(parser: Parser) -> None:
       kvstore serve --node-id n5 --listen 10.0.0.5:7001 --data-dir /var/lib/kvstore --auto-join \\
           --initial-nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001
       kvstore serve --config /etc/kvstore.toml
+
+    Before it stops, the node hands its leaderships over, and then exits with code 0. SIGHUP reloads
+    the certificates, as does systemctl reload. If the reader of standard error stalls, the node
+    drops log lines.
+
+    Exit code 2 means that the settings or the data need an operator. Code 3 means that a later
+    start may succeed: the address is missing, the port or the directory is in use, the disk is
+    full, or the certificate is not valid at this time. Code 70 means a failed disk or a bug.
     """
     check_node_platform()
     parser.add_argument("--config", metavar="FILE", help="TOML file with the options below.")

@@ -51,6 +51,38 @@ def add_chaos(parser: Parser) -> None:
     the report's folder during the run, and their logs stay there. If the faults include disk-full
     or a power cut, each node gets a file system of 256 to 352 MiB in memory.
 
+    Each kind of fault gets a turn before any repeats, and join, drain and replace need about 25, 40
+    and 60 s. Before the next fault, the run waits until all nodes respond and have caught up, and
+    all partitions accept writes. --fault-duration applies to the faults between hosts, and to
+    kills, power-cut, pauses, partitions, slow links and slow-cpu.
+
+    The clock fault is impossible in containers and in an existing cluster. The judge accepts its
+    effects: keys expire early under a fast clock, a slow clock understates the age of stale reads,
+    and a monotonic clock stays ahead afterwards. Power cuts need Linux 5.8 and loop devices, and
+    use ext4 and XFS in turn, as far as their mkfs is installed. A cut first checks that the file
+    system is the run's own image.
+
+    The proxy holds about 1 MB of blocked data for each connection and direction, and delivers it
+    later. With --network namespaces, TCP uses cubic, and the fault slow is not available. That mode
+    adds one link, kvchaos-PID, and one route for an unused private /24 to this machine, and changes
+    no existing rule.
+
+    Of every eight clients, the second is a blocking Client, and the fourth opens a new Client for
+    each write. These two run only register, counter, append and revision. The workloads register,
+    counter and append also check session reads and stale reads. The workload coordination can check
+    an election only while the cluster responds within 0.3 s. The verdict is undecided if the run's
+    own cluster was slower without a fault, or if it discarded changes before the workload mixed had
+    read them.
+
+    In an existing cluster, elections do not count as trouble. Do not move the monotonic clocks of
+    its nodes, because the run would report early expiries. With --i-own-this-cluster and the
+    --data-dir of a local cluster, the run kills, pauses, throttles and restarts its nodes. If you
+    kill such a run, paused nodes are resumed, but killed nodes stay down and the keys remain.
+
+    If you kill both the command and its watchdog, stop the nodes with kvstore local down --data-dir
+    REPORT/cluster, and run umount REPORT/cluster/n*. The next run with namespaces removes those
+    that are left.
+
     JSON: {"seed", "verdict", "violations", "operations", "done", "refused", "unknown", "reads",
     "faults", "errors", "conflicts", "leader_changes", "needless_elections", "permissions_checked",
     "service_requests", "service_failures", "service_slowest_ms", "interrupted", "trouble",

@@ -43,6 +43,25 @@ def add_mirror(parser: Parser) -> None:
     The mirror also exits with code 5 if the target was promoted, and with code 6 if a promotion
     takes over while it runs. --verify compares the values, and whether each key has a TTL.
 
+    The mirror waits while either cluster is unreachable, or while the source is itself a standby
+    with half of a change. It compares all keys after a recovery of the target. It needs --overwrite
+    if the target was promoted, has keys of another origin, or is a standby for a longer prefix, and
+    if the source is a new cluster. It always refuses if the source is a standby of the target, or
+    if the target is a standby for a shorter prefix.
+
+    Versions, revisions and fences are not mirrored. TTLs run on in the standby while the source is
+    down, and the mirror later copies again what has expired only there. Its position is in the
+    target's key .kvstore-mirror, after the prefix. Keys that end in that name, or in that name, a
+    slash and a number, are reserved. --verify may report a key that changes faster than the mirror
+    follows.
+
+    Without --read-only, the mirror does not notice every write of another client. It can overwrite
+    a write to a key that it is copying at that moment. It can undo a delete that the standby's
+    history no longer shows, if the key has a TTL or has also changed in the source. After a
+    recovery of the standby, it can overwrite earlier writes and deletes, and any write if the
+    recovery interrupted a change. The scripts, cursors and messages of a Redis gateway never stop
+    the mirror.
+
     JSON: lines of {"phase", "changes", "lag_s"}, or with --verify {"equal", "keys", "different",
     "examples": [{"key", "difference"}]}.
     """
@@ -73,6 +92,12 @@ def add_promote(parser: Parser) -> None:
     examples:
       kvstore promote --endpoints standby:7001
       kvstore promote --prefix app/ --force
+
+    The promoted cluster accepts the source's fencing tokens only if it has keys outside --prefix,
+    whose locks must stay valid. If its disk is full, --force fails but allows deletes: delete some
+    keys, and repeat the command before you start your programs. Without --read-only, deleting the
+    key .kvstore-mirror also ends the mirroring, but may leave half of a change. A restore of the
+    standby's backup finishes the last change, as a promotion does.
 
     JSON: {"source", "complete_until", "cursor"}. The time is null if the copy is incomplete, or if
     other clients have changed it.
@@ -105,6 +130,11 @@ def add_switchover(parser: Parser) -> None:
 
     If copying the last changes still fails after 20 s, the source becomes writable again, and the
     exit code is 3.
+
+    The command needs the right to write in both clusters. If the source's disk is full, free some
+    space and repeat the command, so that the source becomes the standby. Only one switchover or
+    kvstore restore --replace owns a prefix at a time. A repetition of that command takes over, and
+    other commands are refused.
 
     JSON: {"paused_s", "users", "roles"}.
     """
