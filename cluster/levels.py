@@ -15,7 +15,8 @@
 | 6     | 0.8.0    | placement puts zones before an even load                               |
 | 7     | 0.9.0    | a missing zone is unknown; full nodes give their surplus back;         |
 |       |          | the write that acquires a lock also fences out its former holders      |
-| 8     | 0.11.0   | leaders are spread evenly, whatever the weights of the nodes           |
+| 8     | 0.11.0   | leaders are spread evenly, whatever the weights of the nodes;          |
+|       |          | one node serves a scan of all partitions                               |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
@@ -67,7 +68,10 @@ FENCING_ACQUIRE: Final = 7
 EVEN_LEADERS: Final = 8
 """From this level on, the weights of the nodes have no say in who leads. The meta leader of an
 older release would move the leaders back."""
-LEVEL: Final = EVEN_LEADERS
+MERGED_SCANS: Final = 8
+"""From this level on, a node may ask its peers for reports (cluster/read_indexes.py), and so serve
+a scan of all partitions."""
+LEVEL: Final = MERGED_SCANS
 """The highest level that this release supports."""
 
 

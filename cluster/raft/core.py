@@ -23,7 +23,7 @@ from __future__ import annotations
 from random import Random
 
 from kvstore.cluster.errors import InvariantViolation, NotLeader
-from kvstore.cluster.ids import Index, MemberId, Term
+from kvstore.cluster.ids import GroupId, Index, MemberId, Term
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
 from kvstore.cluster.raft.log import RaftLog
@@ -43,6 +43,7 @@ from kvstore.cluster.raft.role.transitions import Roles
 from kvstore.cluster.raft.state import ReplicaState
 from kvstore.cluster.raft.status import RaftStatus, status_of
 from kvstore.cluster.raft.storage import LogStorage
+from kvstore.cluster.read_indexes import Allegiance
 
 
 class Raft:
@@ -160,6 +161,15 @@ class Raft:
             return False
         self._roles.follower.on_commit(leader, commit)
         return True
+
+    def allegiance(self, group: GroupId) -> Allegiance | None:
+        """Returns whom this replica of `group` follows, or None if it knows no leader of a term
+        that it has persisted."""
+        state, leader = self._state, self._roles.leader
+        if state.leader is None or state.has_unpersisted_vote:
+            return None
+        configuration = state.configuration if leader is not None and leader.has_committed else None
+        return Allegiance(group, state.replica, state.term, state.leader, configuration)
 
     def on_confirmed(self, peer: MemberId, term: Term, read_round: int) -> None:
         """Records that `peer` still follows this leader of `term`, in response to the leadership

@@ -39,9 +39,17 @@ def _refusals(sources: MetricSources) -> dict[Labels, MetricValue]:
     found: dict[Labels, MetricValue] = {
         (status.name.lower(),): count
         for status, count in load.refused.items()
-        if status is not SectionStatus.OK
+        if status not in (SectionStatus.OK, SectionStatus.ASK_LEADERS)
     }
     return {**found, ("queue_full",): load.rejected_calls}
+
+
+def _merged_scans(sources: MetricSources) -> dict[Labels, MetricValue]:
+    scans = sources.this_node.host.parts.merged_scans
+    refused: dict[Labels, MetricValue] = {
+        (reason.name.lower(),): count for reason, count in scans.fallbacks.items()
+    }
+    return {("served",): scans.served, **refused}
 
 
 def _operations_by_partition(sources: MetricSources) -> dict[Labels, MetricValue]:
@@ -130,6 +138,15 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             ("reason",),
             "`overloaded`, `queue_full` or `unavailable` rise for minutes. `not_leader` is normal "
             "when leaders change.",
+        ),
+        MetricFamily(
+            "kvstore_merged_scans_total",
+            MetricKind.COUNTER,
+            "Listings and counts that this node was asked to read from all partitions: `served`, or"
+            " the reason why it left them to the leaders. After a refusal, a client sends about 32"
+            " listings straight to the leaders.",
+            _merged_scans,
+            ("outcome",),
         ),
         MetricFamily(
             "kvstore_partition_operations_total",

@@ -245,6 +245,11 @@ class ApplyQueue:
         if group in self._waiting and not self.refused_ticks:
             self._run(lambda: [group] if group in self._waiting else [])
 
+    def catch_up_all(self, groups: list[GroupId]) -> None:
+        """Works like `catch_up` on each of `groups`, with one engine write for all."""
+        if not self.refused_ticks:
+            self._run(lambda: [group for group in groups if group in self._waiting])
+
     # Which groups are applied next
 
     def _all_groups(self) -> list[GroupId]:

@@ -42,6 +42,8 @@ from kvstore.codec.peer.host_messages import (
     LeadershipResponse,
     ReadIndexRequest,
     ReadIndexResponse,
+    ReportRequest,
+    ReportResponse,
     ScrubHash,
     ScrubReply,
     SnapshotAck,
@@ -264,6 +266,8 @@ class Host:
             self.parts.scrubber.receive(group, message)
         elif isinstance(message, (ReadIndexRequest, ReadIndexResponse)):
             self.parts.follower_reads.receive(group, message)
+        elif isinstance(message, (ReportRequest, ReportResponse)):
+            self.parts.merged_scans.receive(message)
         elif isinstance(message, KeepAliveReply):
             self.contacts.remove_observer(sender)
         else:

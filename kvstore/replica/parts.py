@@ -25,6 +25,7 @@ from kvstore.replica.reads.cluster_snapshots import ClusterSnapshots
 from kvstore.replica.reads.follower_reads import FollowerReads
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
+from kvstore.replica.reads.merged_scans import MergedScans
 from kvstore.replica.reads.read_gate import ReadGate
 from kvstore.replica.reads.read_index import SubmitRead
 from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX, ReadServer
@@ -99,6 +100,9 @@ class HostParts:
             shared, hooks.call_soon, catch_up, histories, self.range_reads, keeps_up
         )
         self.scrubber: Final = Scrubber(shared, scrub)
+        self.merged_scans: Final = MergedScans(
+            shared, random, self.applies.catch_up_all, self.gate, self.scrubber
+        )
         self.sender: Final = SnapshotSender(shared, random)
         self.receiver: Final = SnapshotReceiver(shared)
         self.installer: Final = SnapshotInstaller(
@@ -111,7 +115,7 @@ class HostParts:
             *(self.pipeline, callbacks.loop, self.scrubber, self.expirer, histories),
             IdleResultCleaner(shared, propose),
             *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
-            *(self.prefetcher, self.range_reads, self.disk_waits),
+            *(self.merged_scans, self.prefetcher, self.range_reads, self.disk_waits),
         ]
         """The order in which the host ticks, drops and closes its parts."""
 

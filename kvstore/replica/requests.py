@@ -40,6 +40,8 @@ class SectionStatus(IntEnum):
     READ_ONLY = 11
     """Definite: the operations that the result names write read-only keys. Sent as DENIED with a
     flag, because clients before release 0.4.0 would retry after an unknown status."""
+    ASK_LEADERS = 12
+    """Definite: this node does not serve the merged scan, for the reason in the result."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -225,6 +227,17 @@ class SnapshotRead(ReadRequest):
     ) -> None:
         super().__init__(reply, slot, query)
         self.snapshot_id: Final = snapshot_id
+
+
+class MergedScan(ReadRequest):
+    """A linearizable scan of all partitions (reads/merged_scans.py)."""
+
+    __slots__ = ("partition",)
+
+    def __init__(self, reply: ResponseSink, slot: int, scan: Scan) -> None:
+        super().__init__(reply, slot, scan)
+        self.partition = 0
+        """The partition that the section names, whose position the response repeats."""
 
 
 class SessionRead(ReadRequest):

@@ -54,6 +54,7 @@ class Rounds(HostPart):
         self.pipeline: Final = parts.pipeline
         self.proposer: Final = parts.proposer
         self.applies: Final = parts.applies
+        self._merged_scans = parts.merged_scans
         self._watched = parts.feeds.parked
         self._incoming_snapshots = parts.receiver.streams
 
@@ -78,11 +79,15 @@ class Rounds(HostPart):
                 awake[group] = replica
         self.pipeline.flush()
         self.parts.checks.send()
+        if self._merged_scans.arrived:
+            self._merged_scans.request_reports()
         self._outbox.send()
         was_behind = self.applies.is_behind
         self.applies.run(self.pipeline.write_in_flight)
         self.parts.read_budget.begin_round()
         self._serve_all(dirty.values())
+        if self._merged_scans.unapplied:
+            self._merged_scans.serve_applied()
         self.parts.range_reads.begin_turn()
         if was_behind:
             self._schedule_ready_reads()

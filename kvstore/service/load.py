@@ -22,6 +22,7 @@ from kvstore.cluster.overload import Served
 from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 from kvstore.codec.byteslist import ABSENT, length_at, string_at
 from kvstore.codec.command import BODY_AT, kinds_of
+from kvstore.codec.merged_page import partitions_in
 from kvstore.codec.results import REVISIONS_AT
 from kvstore.codec.routing import PROBE_SUFFIX, hash64
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
@@ -42,6 +43,7 @@ _SAMPLES_PER_INTERVAL: Final = int(SAMPLES_PER_S_MIN * _ADAPT_INTERVAL_S)
 
 _OK: Final = SectionStatus.OK
 _WRITE: Final = int(pb.SECTION_KIND_WRITE)
+_SCAN_MERGED: Final = int(pb.SECTION_KIND_SCAN_MERGED)
 _COUNT_AT: Final[dict[int, int]] = {
     pb.SECTION_KIND_WRITE: REVISIONS_AT,
     pb.SECTION_KIND_READ: 0,
@@ -103,7 +105,8 @@ class LoadTracker:
 
     def __init__(self) -> None:
         self.latencies: Final = [Histogram() for _ in pb.SectionKind.values()]
-        """The latencies of successful operations, by SectionKind."""
+        """The latencies of successful operations, by SectionKind. Merged scans count as scans."""
+        self.latencies[_SCAN_MERGED] = self.latencies[pb.SECTION_KIND_SCAN]
         self.refused: Final = dict.fromkeys(SectionStatus, 0)
         """The number of failed sections, by status."""
         self.rejected_calls = 0
@@ -167,8 +170,7 @@ class LoadTracker:
             else:
                 count_at = _COUNT_AT.get(kind)
                 if count_at is None:
-                    self.reads[partition] += 1
-                    done, self._pages = done + 1, self._pages + 1
+                    done += self._record_pages(kind, partition, result)
                     continue
                 (count,) = _U32.unpack_from(result, count_at)
                 self.reads[partition] += count
@@ -178,6 +180,17 @@ class LoadTracker:
             if self._until_sample < 0:
                 self._sample_keys(kind, PartitionId(partition), request.bodies[slot], result, count)
         self.latencies[last].observe(now_s - began_s, done)
+
+    def _record_pages(self, kind: int, partition: int, result: bytes) -> int:
+        """Counts a scan as one read of each partition that it covers, and returns their number."""
+        if kind != _SCAN_MERGED:
+            self.reads[partition] += 1
+            self._pages += 1
+            return 1
+        count = partitions_in(result)
+        self.reads[:count] = map((1).__add__, self.reads[:count])
+        self._pages += count
+        return count
 
     def _sample_keys(
         self, kind: int, partition: PartitionId, body: bytes, result: bytes, count: int

@@ -87,6 +87,11 @@ class Leader:
         """Whether the leader has work for the next `Ready`."""
         return self._append_due or self._heartbeat_due or self.reads.has_work
 
+    @property
+    def has_committed(self) -> bool:
+        """Whether an entry of this term is committed, and with it all entries of earlier terms."""
+        return self._state.log.commit >= self._term_start
+
     # Proposals and commit
 
     def propose(self, data: bytes) -> Index:

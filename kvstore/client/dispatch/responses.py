@@ -40,8 +40,9 @@ from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.hedging import HEDGE_S_MAX, Hedging
 from kvstore.client.dispatch.lane import BatchRpc, CallSections, Lane, Queue, ResponseHandler
+from kvstore.client.dispatch.merged_scans import MergedScanSection
 from kvstore.client.dispatch.read_sections import IndexScans, StaleReads
-from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
+from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection, complete_futures
 from kvstore.client.dispatch.write_queue import WriteQueue
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, THIS_KEY
@@ -261,6 +262,10 @@ class Responses(ResponseHandler):
     ) -> None:
         """Retries or fails the batch at position `number` of `response`, whose status is not OK."""
         (queue, section), status = call.parts[number], response.statuses[number]
+        if self._kind is MergedScanSection:  # the leaders serve the scan, or say what is wrong
+            queue.record_success()
+            complete_futures(section.futures, [response.results[number]])
+            return
         if (first := call.first) is not None and not self._kind.is_write:
             if status not in _REDIRECTS or self._routing.is_slow(first.replica, HEDGE_S_MAX):
                 return  # a read's hedge is only redirected, and not beside a slow response

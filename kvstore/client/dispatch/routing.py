@@ -12,8 +12,10 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.cluster.levels import MERGED_SCANS
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.codec.limits import Limits
+from kvstore.codec.merged_page import MERGED_PARTITIONS_MAX
 from kvstore.errors import ClusterReplaced, InvariantViolation
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.native import new_rlock, release_if_held
@@ -91,6 +93,8 @@ class Routing:
         self._floors_lock = new_rlock()
         """Guards `floors`, which other threads update too (client/sync/direct.py)."""
         self.limits = Limits()
+        self.can_merge_scans = False
+        """Whether each leader holds all partitions, and may be asked for a merged scan."""
         self.header = ("", 0)
         """Cluster id and map epoch, for requests."""
         self._foreign_since_s: float | None = None
@@ -169,6 +173,11 @@ class Routing:
             self.raise_floor(info.partition, cluster_map.recovery_index)
         self.nodes = {node.replica: node for node in cluster_map.nodes}
         self.header = (cluster_map.cluster_id, cluster_map.epoch)
+        self.can_merge_scans = (
+            cluster_map.level >= MERGED_SCANS
+            and 1 < len(self.routes) <= MERGED_PARTITIONS_MAX
+            and len({frozenset(info.replicas) for info in cluster_map.partitions}) == 1
+        )
         settings = cluster_map.settings
         self.limits = Limits(settings.value_bytes_max, settings.key_bytes_max)
         for route, info in zip(self.routes, cluster_map.partitions, strict=True):

@@ -23,6 +23,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.many import encoded_delete, outcomes_of
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.lock_records import without_locks
+from kvstore.client.scan.merged import request_merged
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan, next_entries, only_key
 from kvstore.client.scan.scan_part import LivePageSource, PageSource, discard
@@ -61,18 +62,33 @@ async def count_keys(
     """Returns the number of keys in `key_range`. `timeout_s` applies to each page."""
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(timeout_s)
-    if needs_ticket and not core.has_idle_timeout:
+    if may_be_refused := needs_ticket and not core.has_idle_timeout:
         if dispatcher.delays.reports:
             await dispatcher.tickets.admit(key_range.partitions(dispatcher.partitions), deadline_s)
         dispatcher.check_page_backlog(ScanSection, deadline_s)
-    pages = LivePageSource(effective_timeout_s, ScanSection, 0, receipts)
-    return await count_pages(dispatcher, key_range, pages, progress)
+    pages = LivePageSource(effective_timeout_s, ScanSection, 0, receipts, may_be_refused)
+    if not dispatcher.routing.can_merge_scans or not (
+        merged := request_merged(dispatcher, pages, key_range, counts=True)
+    ):
+        return await count_pages(dispatcher, key_range, pages, progress)
+    page = merged.page_of(await merged.future)
+    if page is None:
+        return await count_pages(dispatcher, key_range, pages, progress, merged.began_s)
+    progress(page.count)
+    return page.count
 
 
 async def count_pages(
-    dispatcher: Dispatcher, key_range: ScanRange, pages: PageSource, progress: CountProgress
+    dispatcher: Dispatcher,
+    key_range: ScanRange,
+    pages: PageSource,
+    progress: CountProgress,
+    since_s: float | None = None,
 ) -> int:
-    """Returns the number of keys in `key_range`, read from `pages`."""
+    """Returns the number of keys in `key_range`, read from `pages`.
+
+    The timeout of the first pages counts from `since_s`, or from now.
+    """
     if key_range.is_empty:
         return 0
     end, total = key_range.end, 0
@@ -85,10 +101,10 @@ async def count_pages(
         while left or pending:
             while left and len(pending) < COUNTED_AT_ONCE:
                 partition, query = left.popleft()
-                deadline_s = dispatcher.loop.time() + pages.timeout_s
+                deadline_s = (since_s or dispatcher.loop.time()) + pages.timeout_s
                 pending.append((partition, pages.page(dispatcher, partition, query, deadline_s)))
             partition, future = pending.popleft()
-            page = await future
+            page, since_s = await future, None
             total += page.count
             progress(total)
             if page.more and page.keys:

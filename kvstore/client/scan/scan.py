@@ -1,9 +1,10 @@
 """Scans across all partitions, which merge the pages of each partition in byte order.
 
-Keys are hashed to partitions, so any range spans all of them. A scan requests one page per
-partition, and prefetches the next as soon as it starts on a page. So it buffers at most two pages
-per partition, and uses smaller pages if there are many partitions. A scan with a limit asks each
-partition for a little more than its share, and for the rest only on demand.
+Keys are hashed to partitions, so any range spans all of them. If one node holds all partitions, a
+scan first asks that node for the whole range (merged.py). Otherwise, or if the node refuses, a scan
+requests one page per partition, and prefetches the next as soon as it starts on a page. So it
+buffers at most two pages per partition, and uses smaller pages if there are many partitions. A scan
+with a limit asks each partition for a little more than its share, and for the rest only on demand.
 
 For a consistent scan, each partition's leader opens a snapshot (`view`) that serves all pages. If a
 snapshot is lost, the scan raises ScanExpired; it never falls back to current data.
@@ -29,6 +30,7 @@ from kvstore.client.dispatch.read_sections import scan_section_for
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX
 from kvstore.client.lock_records import is_lock_record
 from kvstore.client.scan.merge import Row, RowMerger
+from kvstore.client.scan.merged import MergedRequest, MergedRows, request_merged
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan_part import (
     LEVEL_KEYS_MIN,
@@ -90,6 +92,7 @@ class ScanMerger:
         self._rows: Iterator[Row] = iter(())
         """The rows that are merged, and not yet yielded."""
         self._parts: list[PartitionScan] = []
+        self._merged: MergedRequest | None = None
         self._paused_s = 0.0
         """The time since the last entry was yielded."""
         self._keep_alive_timer: TimerHandle | None = None
@@ -120,18 +123,17 @@ class ScanMerger:
         prefix_bytes: int,
     ) -> AsyncGenerator[T, None]:
         """Yields `convert(key, record)` in order, with the first `prefix_bytes` cut off keys."""
-        dispatcher = await self._begin(start)
-        if dispatcher is None:
+        begun = await self._begin(start)
+        if begun is None:
             return
+        dispatcher, merger = begun
         if self.is_consistent:
             self._keep_alive_later(dispatcher)
         limit = self._range.limit
-        parts = self._parts
-        merger = RowMerger(parts, self._range.reverse)
         try:
             rows = await merger.next_rows()
             if self.is_consistent:
-                revisions = [part.revision for part in parts]
+                revisions = [part.revision for part in self._parts]
                 self.revisions = {n: at for n, at in enumerate(revisions) if at is not None}
             while rows:
                 self._rows = iter(rows)
@@ -160,23 +162,24 @@ class ScanMerger:
             if closing := self._close(dispatcher):
                 await asyncio.wait(closing, timeout=VIEW_ACTION_TIMEOUT_S)
 
-    async def _begin(self, start: Start) -> Dispatcher | None:
+    async def _begin(self, start: Start) -> tuple[Dispatcher, RowMerger | MergedRows] | None:
         """Connects, and requests the first pages. Returns None if the scan is closed meanwhile."""
         try:
             dispatcher = await start(self._waits)
-            self._parts = self._start_partition_scans(dispatcher)
+            return dispatcher, self._request_first_pages(dispatcher)
         except WaitEnded:
             return None
         except (asyncio.CancelledError, Exception):
             self.was_interrupted = True
             raise
-        return dispatcher
 
     async def end_wait(self) -> None:
         """Makes `entries` return, if another task is waiting there for a connection or a page."""
         await self._waits.close()
         for part in self._parts:
             part.fail_page(WaitEnded())
+        if self._merged is not None and not self._merged.future.done():
+            self._merged.future.set_exception(WaitEnded())
         await asyncio.sleep(_END_WAIT_S)
 
     def take_merged(self, count: int, convert: Convert[T], prefix_bytes: int) -> list[T]:
@@ -195,9 +198,9 @@ class ScanMerger:
         self._yielded += len(entries)
         return entries
 
-    def _start_partition_scans(self, dispatcher: Dispatcher) -> list[PartitionScan]:
+    def _request_first_pages(self, dispatcher: Dispatcher) -> RowMerger | MergedRows:
         """Requests the first pages. Raises InvalidArgument for a cursor of another cluster."""
-        since, key_range, partitions = self._since, self._range, dispatcher.partitions
+        since, partitions = self._since, dispatcher.partitions
         cluster_id = dispatcher.routing.header[0]
         if since.cluster_id not in ("", cluster_id):
             raise InvalidArgument(
@@ -209,9 +212,19 @@ class ScanMerger:
                 f"the cursor pins {len(since.revisions)} partitions; there are {partitions}"
             )
         self._cluster_id = cluster_id
-        rest = key_range if since.last is None else key_range.rest_after(since.last)
+        if dispatcher.routing.can_merge_scans and not self.is_consistent:
+            rest = self._range if self.last is None else self._range.rest_after(self.last)
+            self._merged = request_merged(dispatcher, self._pages, rest)
+            if self._merged is not None:
+                return MergedRows(self._merged, rest, partial(self._ask_leaders, dispatcher))
+        return self._ask_leaders(dispatcher, None)
+
+    def _ask_leaders(self, dispatcher: Dispatcher, since_s: float | None) -> RowMerger:
+        """Requests each partition's first page after `last`, with a timeout from `since_s` on."""
+        since, key_range, partitions = self._since, self._range, dispatcher.partitions
+        rest = key_range if self.last is None else key_range.rest_after(self.last)
         if rest.is_empty:
-            return []
+            return RowMerger([], key_range.reverse)
         scanned = range(partitions) if self.is_consistent else key_range.partitions(partitions)
         bytes_max = min(
             PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, BUFFER_BYTES_TARGET // (2 * len(scanned)))
@@ -237,10 +250,12 @@ class ScanMerger:
             action,
             since.view,
         )
-        return [
-            PartitionScan(dispatcher, number, self._pages, rest, query, since.revisions.get(number))
+        pages, revisions = self._pages, since.revisions
+        self._parts = [
+            PartitionScan(dispatcher, number, pages, rest, query, revisions.get(number), since_s)
             for number in scanned
         ]
+        return RowMerger(self._parts, key_range.reverse)
 
     def _keep_alive_later(self, dispatcher: Dispatcher) -> None:
         self._keep_alive_timer = dispatcher.loop.call_later(
@@ -263,7 +278,7 @@ class ScanMerger:
 
     def _close(self, dispatcher: Dispatcher) -> list[Future[Page]]:
         """Releases pages and snapshots. Returns the futures of the close requests."""
-        self._is_over, self._rows = True, iter(())
+        self._is_over, self._rows, self._merged = True, iter(()), None
         if self._keep_alive_timer is not None:
             self._keep_alive_timer.cancel()
         parts, self._parts = self._parts, []
@@ -413,15 +428,16 @@ def begin_scan(
     key_range, since = request
     has_view = checked_flag("consistent", consistent) or since.view != 0
     kind, bound = scan_section_for(consistency, consistent=has_view)
+    may_be_refused = needs_ticket and not core.has_idle_timeout
     pages = LivePageSource(
-        core.checked_timeout_s(timeout_s), kind, bound, checked_receipts(receipts)
+        core.checked_timeout_s(timeout_s), kind, bound, checked_receipts(receipts), may_be_refused
     )
 
     async def start(waits: Waits) -> Dispatcher:
         dispatcher, deadline_s = core.begin_nowait(timeout_s) or await waits.run(
             partial(core.begin, pages.timeout_s)
         )
-        if needs_ticket and not core.has_idle_timeout:
+        if may_be_refused:
             if dispatcher.delays.reports:
                 partitions = key_range.partitions(dispatcher.partitions)
                 admit, is_free = dispatcher.tickets.admit, kind.allows_any_replica

@@ -53,7 +53,10 @@ class LivePageSource:
         kind: type[Section],
         bound: FreshnessBound,
         receipts: list[Receipt] | None,
+        may_be_refused: bool = False,
     ) -> None:
+        self.may_be_refused = may_be_refused
+        """Whether the listing is new work, which an overload holds back."""
         self.timeout_s = timeout_s
         """The timeout for each page. It begins anew while large responses of the node arrive."""
         self.kind = kind
@@ -92,11 +95,13 @@ class PartitionScan:
         rest: ScanRange,
         query: Scan,
         revision: int | None,
+        since_s: float | None = None,
     ) -> None:
         """Starts scanning one partition, and requests the first page.
 
         `query` is the request for the first page, and `rest` is the key range that remains to be
-        read. `revision` is the revision of a snapshot that is already open, or None.
+        read. `revision` is the revision of a snapshot that is already open, or None. The timeout of
+        the first page counts from `since_s`, or from now.
         """
         self._dispatcher = dispatcher
         self._partition = PartitionId(partition)
@@ -110,11 +115,11 @@ class PartitionScan:
         self.keys: list[bytes] = []
         self.records: list[bytes] = []
         """The remaining rows of the current page. Each record is empty in a keys-only scan."""
-        self._requested_s = self._since_s = 0.0
+        self._requested_s = self._fetched_s = 0.0
         self.has_more_pages = True
         self._last = b""
         """The last key of the current page, from which the next page continues."""
-        self._next: Future[Page] | None = self._fetch()
+        self._next: Future[Page] | None = self._fetch(since_s)
 
     async def next_page(self) -> None:
         """Waits for the next page, and fills `keys` and `records`. Only the last can be empty."""
@@ -177,7 +182,7 @@ class PartitionScan:
         try:
             return await page
         except (Unavailable, ResourceExhausted):
-            if since_s - self._since_s < PAUSE_S_MIN:
+            if since_s - self._fetched_s < PAUSE_S_MIN:
                 raise
             self._next = self._fetch(since_s)
             return await self._next
@@ -195,9 +200,8 @@ class PartitionScan:
 
     def _fetch(self, since_s: float | None = None) -> Future[Page]:
         """Requests the next page. The timeout counts from `since_s`, or from now."""
-        self._requested_s = self._dispatcher.loop.time()
-        self._since_s = self._requested_s if since_s is None else since_s
-        deadline_s = self._since_s + self._pages.timeout_s
+        self._requested_s = self._fetched_s = self._dispatcher.loop.time()
+        deadline_s = (self._fetched_s if since_s is None else since_s) + self._pages.timeout_s
         return self._pages.page(self._dispatcher, self._partition, self._query, deadline_s)
 
     def keep_view_alive(self, idle_s: float) -> None:

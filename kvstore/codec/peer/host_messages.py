@@ -15,6 +15,7 @@ from kvstore.cluster.ids import Index, MemberId, Term
 from kvstore.cluster.links import LinkProbe
 from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.cluster.raft.snapshot import SnapshotMeta
+from kvstore.cluster.read_indexes import Report
 from kvstore.cluster.scrub import Outcome
 
 
@@ -107,6 +108,26 @@ class ReadIndexResponse:
     number: int
     index: Index | None
     """The read index, or None if the sender does not lead or cannot confirm that in time."""
+
+
+@dataclass(slots=True)
+class ReportRequest:
+    """Asks a node whom it follows in each of its partitions (cluster/read_indexes.py)."""
+
+    sender: MemberId
+    to: MemberId
+    number: int
+    """A request number that the sender has never used before, even across restarts."""
+
+
+@dataclass(slots=True)
+class ReportResponse:
+    """The response to a ReportRequest, which repeats the request's number."""
+
+    sender: MemberId
+    to: MemberId
+    number: int
+    report: Report
 
 
 @dataclass(slots=True)
@@ -215,6 +236,8 @@ HostMessage = (
     | ReadIndexResponse
     | LeadershipRequest
     | LeadershipResponse
+    | ReportRequest
+    | ReportResponse
     | TracedEntry
     | LinkProbe
 )

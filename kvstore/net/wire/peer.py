@@ -33,8 +33,10 @@ from kvstore.cluster.raft.messages import (
     VoteResponse,
 )
 from kvstore.cluster.raft.snapshot import SnapshotMeta
+from kvstore.cluster.read_indexes import Report
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
+from kvstore.codec.peer.allegiances import decode_allegiances, encode_allegiances
 from kvstore.codec.peer.host_messages import (
     ROW_LENGTH,
     KeepAliveReply,
@@ -42,6 +44,8 @@ from kvstore.codec.peer.host_messages import (
     LeadershipResponse,
     ReadIndexRequest,
     ReadIndexResponse,
+    ReportRequest,
+    ReportResponse,
     ScrubHash,
     ScrubReply,
     SnapshotAck,
@@ -361,6 +365,23 @@ def _decode_read_index_response(
     return ReadIndexResponse(sender, to, message.sequence, index)
 
 
+def _encode_report(add: _Add, group: GroupId, message: ReportResponse) -> None:
+    add(
+        group_id=group,
+        kind=pb.MESSAGE_KIND_REPORT_RESPONSE,
+        sequence=message.number,
+        chunk=encode_allegiances(message.report.allegiances),
+        numbers=message.report.commits,
+    )
+
+
+def _decode_report(sender: MemberId, to: MemberId, message: pb.Message) -> ReportResponse:
+    report = Report(decode_allegiances(message.chunk), message.numbers[:])
+    if len(report.allegiances) != len(report.commits):
+        raise CodecError("a report needs one commit index for each replica")
+    return ReportResponse(sender, to, message.sequence, report)
+
+
 def _encode_leadership(
     kind: pb.MessageKind, add: _Add, group: GroupId, message: LeadershipRequest | LeadershipResponse
 ) -> None:
@@ -443,6 +464,9 @@ _KEEP_ALIVE_REPLY: Final = _FieldMappingCodec(KeepAliveReply, pb.MESSAGE_KIND_KE
 _READ_INDEX_REQUEST: Final = _FieldMappingCodec(
     ReadIndexRequest, pb.MESSAGE_KIND_POINT_QUESTION, number="sequence"
 )
+_REPORT_REQUEST: Final = _FieldMappingCodec(
+    ReportRequest, pb.MESSAGE_KIND_REPORT_REQUEST, number="sequence"
+)
 
 # Keyed by the exact message type, which is the only one that each encoder accepts.
 _ENCODERS: Final[dict[type[Any], Callable[[_Add, GroupId, Any], None]]] = {
@@ -458,6 +482,8 @@ _ENCODERS: Final[dict[type[Any], Callable[[_Add, GroupId, Any], None]]] = {
     KeepAliveReply: _KEEP_ALIVE_REPLY.encode,
     ReadIndexRequest: _READ_INDEX_REQUEST.encode,
     ReadIndexResponse: _encode_read_index_response,
+    ReportRequest: _REPORT_REQUEST.encode,
+    ReportResponse: _encode_report,
     LeadershipRequest: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_QUESTION),
     LeadershipResponse: partial(_encode_leadership, pb.MESSAGE_KIND_LEADERSHIP_ANSWER),
 }
@@ -475,6 +501,8 @@ _DECODERS: Final[dict[int, Callable[[MemberId, MemberId, pb.Message], PeerMessag
     pb.MESSAGE_KIND_KEEP_ALIVE_REPLY: _KEEP_ALIVE_REPLY.decode,
     pb.MESSAGE_KIND_POINT_QUESTION: _READ_INDEX_REQUEST.decode,
     pb.MESSAGE_KIND_POINT_ANSWER: _decode_read_index_response,
+    pb.MESSAGE_KIND_REPORT_REQUEST: _REPORT_REQUEST.decode,
+    pb.MESSAGE_KIND_REPORT_RESPONSE: _decode_report,
     pb.MESSAGE_KIND_LEADERSHIP_QUESTION: partial(_decode_leadership, LeadershipRequest),
     pb.MESSAGE_KIND_LEADERSHIP_ANSWER: partial(_decode_leadership, LeadershipResponse),
 }

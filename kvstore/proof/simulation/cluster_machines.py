@@ -10,6 +10,7 @@ from kvstore.cluster.levels import SLOW_LINKS
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.proof.simulation.checkers.checker import CheckerHooks
 from kvstore.proof.simulation.config import RunConfig
+from kvstore.proof.simulation.merged_scans import MergedScanChecker
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import MachineState
@@ -37,6 +38,7 @@ class ClusterMachines:
         for link, distance_s in config.distances_s.items():
             self.network.link(*link).distance_s = distance_s
         self.observers: Final = CheckerHooks(kernel, checkers)
+        self.merged_scans: Final = MergedScanChecker(kernel, lambda: self.up_nodes)
         self.random = kernel.random("cluster")
         self.clock_jumps: Final[list[tuple[int, float]]] = []
         """When node clocks jumped ahead, and by how many seconds."""

@@ -106,6 +106,7 @@ class NodeEnvironment:
         else:
             machine.server = SimulatedServer(loop, machine.name)
         machine.server.cpu = machine.cpu
+        machine.server.watch_merged_scans = partial(self._cluster.merged_scans.on_call, machine)
         return machine.server
 
     def _read_engine(self, folder: str) -> AbstractContextManager[Engine | None]:

@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from kvstore.cluster.ids import META_GROUP, REPLICA_MAX
-from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.levels import MERGED_SCANS, VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind
 from kvstore.codec.command import OPERATIONS, decode_command
 from kvstore.codec.meta import decode_meta_command, encode_meta_command
-from kvstore.codec.peer.host_messages import KeepAliveReply
+from kvstore.codec.peer.host_messages import KeepAliveReply, ReportRequest
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.status import CallFailed
@@ -72,6 +72,8 @@ def _unknown_at_level(message: pb.Round, level: int) -> Iterator[str]:
     for group, decoded in decode_round(message):
         if isinstance(decoded, KeepAliveReply) and level < VERSIONED_RULES:
             yield "a reply to a keep-alive"
+        if isinstance(decoded, ReportRequest) and level < MERGED_SCANS:
+            yield "a request for a report"
         if group != META_GROUP and isinstance(decoded, AppendRequest):
             for entry in decoded.entries:
                 if entry.kind is EntryKind.NORMAL and entry.data and not is_mark(entry):

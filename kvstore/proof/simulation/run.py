@@ -23,6 +23,7 @@ from kvstore.proof.simulation.clients.journal import (
     RunJournal,
     earliest_expiry_ns,
 )
+from kvstore.proof.simulation.clients.lister import Lister
 from kvstore.proof.simulation.clients.permission_tester import PermissionTester
 from kvstore.proof.simulation.clients.prober import LivenessProber
 from kvstore.proof.simulation.clients.worker import draw_workers
@@ -115,6 +116,7 @@ class SimulationRun:
         for worker in self.workers:
             worker.start()
         self.permission_tester.start()
+        Lister(self.cluster).start()
         if self._lasting is not None:
             self.injector.counts[self._lasting.fault] = 1
             self._lasting.run()

@@ -19,6 +19,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.host import Host
 from kvstore.replica.requests import (
     FollowerRead,
+    MergedScan,
     ReadRequest,
     Request,
     ResponseSink,
@@ -66,6 +67,7 @@ _ANY_REPLICA_KINDS: Final = frozenset(
 _SNAPSHOT_KINDS: Final = frozenset((pb.SECTION_KIND_SNAPSHOT_READ, pb.SECTION_KIND_SNAPSHOT_SCAN))
 
 _SCAN: Final = int(pb.SECTION_KIND_SCAN)
+_SCAN_MERGED: Final = int(pb.SECTION_KIND_SCAN_MERGED)
 
 _STEP_BYTES: Final = 64 << 10
 
@@ -212,6 +214,9 @@ def decode_read_request(
     elif kind in _ANY_REPLICA_KINDS:
         read = _decode_session_or_stale_read(reply, slot, kind, body, limits)
         keys = read.keys
+    elif kind == _SCAN_MERGED:
+        read = MergedScan(reply, slot, _decode_merged_scan(body))
+        keys = read.keys
     elif kind in _SNAPSHOT_KINDS:
         read = _decode_snapshot_read(reply, slot, kind, body, limits)
         keys = read.keys
@@ -237,6 +242,9 @@ def submit_read(
         host.read_anywhere(group_of(partition), read, expires_in_ticks)
     elif isinstance(read, SnapshotRead):
         host.read_snapshot(group_of(partition), read, expires_in_ticks)
+    elif isinstance(read, MergedScan):
+        read.partition = partition
+        host.parts.merged_scans.submit(read, expires_in_ticks)
     else:
         host.read(group_of(partition), read, expires_in_ticks)
 
@@ -302,6 +310,15 @@ def _decode_session_or_stale_read(
     if kind in _SESSION_KINDS:
         return SessionRead(reply, slot, query, Index(bound))
     return StaleRead(reply, slot, query, bound / 1000)
+
+
+def _decode_merged_scan(body: bytes) -> Scan:
+    """Decodes a scan of all partitions. Raises CodecError or InvalidArgument."""
+    scan = decode_scan(body)
+    # Permission checks exempt the actions that only keep or close a view.
+    if scan.view_action is not ViewAction.NONE:
+        raise InvalidArgument("a merged scan has no view")
+    return scan
 
 
 def _decode_snapshot_read(

@@ -73,7 +73,7 @@ def is_small(call: pb.BatchRequest, size: int) -> bool:
     kinds = call.kinds[:]
     if kinds.count(pb.SECTION_KIND_READ) == count:
         return True  # rounds serve these a few at a time
-    if kinds.count(pb.SECTION_KIND_SCAN) == count:
+    if kinds.count(pb.SECTION_KIND_SCAN) + kinds.count(pb.SECTION_KIND_SCAN_MERGED) == count:
         return count * (_SECTION_WEIGHT + _PAGE_WEIGHT) <= _WAVE_WEIGHT_MAX  # one wave
     return kinds.count(pb.SECTION_KIND_WRITE) == count == len(set(call.partition_ids[:]))
 

@@ -7,7 +7,7 @@ Keys and values are bytes, and keys are ordered bytewise.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -50,6 +50,13 @@ class EnginePage:
         self.keys = keys
         self.values = values
         self.more = more
+
+
+ShortScan = Callable[[bytes, bytes, bytes, int, int, bool, bool], EnginePage | None]
+"""Takes `prefix`, `start`, `end`, `limit`, `bytes_max`, `keys_only` and `reverse`, and works like
+`Engine.scan` on the keys with `prefix`, which the bounds and the page's keys leave out. The last
+row may exceed `bytes_max`, and a full page may have `more` set at the end of the range. The
+function may return None at any time, and the caller must then use `Engine.scan`."""
 
 
 class EngineView(Protocol):
@@ -160,6 +167,10 @@ class Engine(Protocol):
         values or can be read in time (PAGE_S_MAX), but at least one. It is empty if start ≥ end.
         """
 
+    def short_scans(self) -> ShortScan:
+        """Returns a function that reads a few keys from each of many ranges, at less cost than
+        `scan`. Use the function only until the next write."""
+
     def view(self, start: bytes, end: bytes) -> EngineView:
         """Opens a point-in-time view of start ≤ key < end, for scans from `start` or above.
 
@@ -183,6 +194,10 @@ class Engine(Protocol):
 
     def close(self) -> None:
         """Closes the engine, and may lose unflushed writes. Idempotent."""
+
+
+def no_short_scan(*_arguments: object) -> None:
+    """Implements `ShortScan` for an engine that has nothing faster than `scan`."""
 
 
 class ViewPages:

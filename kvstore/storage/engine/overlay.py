@@ -9,7 +9,13 @@ from bisect import bisect_left
 from collections.abc import Sequence
 
 from kvstore.cluster.errors import InvariantViolation
-from kvstore.storage.engine.engine import EnginePage, EngineView, WriteBatch
+from kvstore.storage.engine.engine import (
+    EnginePage,
+    EngineView,
+    ShortScan,
+    WriteBatch,
+    no_short_scan,
+)
 
 
 class _Batch:
@@ -170,6 +176,10 @@ class OverlayEngine:
 
     def flush(self) -> None:
         """Does nothing: the writes are never durable."""
+
+    def short_scans(self) -> ShortScan:
+        """Implements `Engine.short_scans`."""
+        return no_short_scan
 
     def approximate_bytes(self) -> int:
         """Returns the size of the keys and values that are held in memory."""

@@ -78,7 +78,13 @@ from kvstore.errors import (
 from kvstore.storage.engine.cache_probe import CacheProbe, LookUp
 from kvstore.storage.engine.disk_latency import DiskLatency
 from kvstore.storage.engine.empty_ranges import RANGES_MAX, EmptyRanges
-from kvstore.storage.engine.engine import EnginePage, EngineStopped, WriteBatch
+from kvstore.storage.engine.engine import (
+    EnginePage,
+    EngineStopped,
+    ShortScan,
+    WriteBatch,
+    no_short_scan,
+)
 from kvstore.storage.engine.garbage import TableFile
 from kvstore.storage.engine.keys import is_data_key, keyspace_prefix_of
 from kvstore.storage.engine.reclaimer import DeletedRange, Reclaimer, free_bytes_at
@@ -89,6 +95,7 @@ from kvstore.storage.engine.rocks_errors import (
     operating_error,
 )
 from kvstore.storage.engine.rocks_pages import PageReader
+from kvstore.storage.engine.rocks_short_scans import SHORT_SKIPPED_MAX, RocksShortScans
 
 BLOCK_CACHE_BYTES_DEFAULT: Final = 32 << 20
 MEMTABLES_BYTES_DEFAULT: Final = 96 << 20
@@ -257,6 +264,7 @@ class RocksEngine:
         self._page_s_max = page_s_max
         self.read_s = 0.0
         self._latency = DiskLatency()
+        self._short_scan_options = _range_options(None, SHORT_SKIPPED_MAX, 0)
         self._closed = False
         self._wants_reopening = False
         flush_bytes = memtables_bytes // FLUSHES_MAX
@@ -347,6 +355,16 @@ class RocksEngine:
             self._latency.end()
         self.read_s += monotonic() - began_s
         return page
+
+    def short_scans(self) -> ShortScan:
+        """Implements `Engine.short_scans`, with one iterator for all ranges."""
+        if self._closed:
+            return no_short_scan
+        iterator = self._database.iter(self._short_scan_options)
+        return RocksShortScans(iterator, self._page_s_max, self._add_read_time).scan
+
+    def _add_read_time(self, took_s: float) -> None:
+        self.read_s += took_s
 
     def page_reader(
         self, began_s: float, limit: int, bytes_max: int, keys_only: bool, reverse: bool

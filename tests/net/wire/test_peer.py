@@ -22,6 +22,7 @@ from kvstore.cluster.raft.messages import (
     VoteResponse,
 )
 from kvstore.cluster.raft.snapshot import SnapshotMeta
+from kvstore.cluster.read_indexes import Allegiance, Report
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.host_messages import (
@@ -31,6 +32,8 @@ from kvstore.codec.peer.host_messages import (
     LeadershipResponse,
     ReadIndexRequest,
     ReadIndexResponse,
+    ReportRequest,
+    ReportResponse,
     ScrubHash,
     ScrubReply,
     SnapshotAck,
@@ -75,6 +78,17 @@ def snapshots(draw: st.DrawFn) -> SnapshotMeta:
     return SnapshotMeta(draw(INDEX), draw(TERM), Configuration(voters, outgoing, learners))
 
 
+ALLEGIANCES = st.builds(
+    Allegiance,
+    st.integers(1, 64),
+    st.integers(1, (1 << 64) - 1),
+    TERM,
+    st.just(PEER),
+    st.none() | snapshots().map(lambda each: each.configuration),
+)
+REPORTS = st.lists(st.tuples(ALLEGIANCES, INDEX), max_size=3).map(
+    lambda rows: Report(tuple(row[0] for row in rows), [row[1] for row in rows])
+)
 MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
     st.builds(VoteRequest, st.just(ME), st.just(PEER), TERM, INDEX, TERM, FLAG, FLAG),
     st.builds(VoteResponse, st.just(ME), st.just(PEER), TERM, FLAG, FLAG),
@@ -107,6 +121,8 @@ MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
     ),
     st.builds(LeadershipRequest, st.just(ME), st.just(PEER), ROWS),
     st.builds(LeadershipResponse, st.just(ME), st.just(PEER), ROWS),
+    st.builds(ReportRequest, st.just(ME), st.just(PEER), st.integers(0, (1 << 64) - 1)),
+    st.builds(ReportResponse, st.just(ME), st.just(PEER), st.integers(0, 1 << 63), REPORTS),
     st.builds(SnapshotRequest, st.just(ME), st.just(PEER), TERM, snapshots()),
     st.builds(
         SnapshotChunk,

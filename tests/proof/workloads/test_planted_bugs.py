@@ -57,6 +57,7 @@ CASES = [
     Case("append", "append-overtakes", "list: "),
     Case("scan", "scan-skips-a-key", NOT_LINEARIZABLE),
     Case("scan", "scan-served-from-a-cache", NOT_LINEARIZABLE),
+    Case("scan", "merged-scan-asks-no-peer", NOT_LINEARIZABLE),
     Case("revision", "condition-by-revision-ignored", NOT_LINEARIZABLE),
     Case("lock", "fence-ignored", NOT_LINEARIZABLE, duration_s=10),
     Case("coordination", "fence-ignored", NOT_LINEARIZABLE, duration_s=10),

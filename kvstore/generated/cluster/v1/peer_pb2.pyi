@@ -28,6 +28,8 @@ class MessageKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     MESSAGE_KIND_LEADERSHIP_QUESTION: _ClassVar[MessageKind]
     MESSAGE_KIND_LEADERSHIP_ANSWER: _ClassVar[MessageKind]
     MESSAGE_KIND_KEEP_ALIVE_REPLY: _ClassVar[MessageKind]
+    MESSAGE_KIND_REPORT_REQUEST: _ClassVar[MessageKind]
+    MESSAGE_KIND_REPORT_RESPONSE: _ClassVar[MessageKind]
 MESSAGE_KIND_UNSPECIFIED: MessageKind
 MESSAGE_KIND_VOTE_REQUEST: MessageKind
 MESSAGE_KIND_VOTE_RESPONSE: MessageKind
@@ -47,6 +49,8 @@ MESSAGE_KIND_POINT_ANSWER: MessageKind
 MESSAGE_KIND_LEADERSHIP_QUESTION: MessageKind
 MESSAGE_KIND_LEADERSHIP_ANSWER: MessageKind
 MESSAGE_KIND_KEEP_ALIVE_REPLY: MessageKind
+MESSAGE_KIND_REPORT_REQUEST: MessageKind
+MESSAGE_KIND_REPORT_RESPONSE: MessageKind
 
 class Round(_message.Message):
     __slots__ = ("sender_replica_id", "receiver_replica_id", "cluster_id", "messages", "introduction", "common", "traced", "probes")

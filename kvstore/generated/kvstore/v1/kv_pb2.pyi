@@ -23,6 +23,7 @@ class SectionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     SECTION_KIND_HOLDERS: _ClassVar[SectionKind]
     SECTION_KIND_SNAPSHOT_READ: _ClassVar[SectionKind]
     SECTION_KIND_SNAPSHOT_SCAN: _ClassVar[SectionKind]
+    SECTION_KIND_SCAN_MERGED: _ClassVar[SectionKind]
 
 class SectionStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -37,6 +38,7 @@ class SectionStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     SECTION_STATUS_EXPIRED: _ClassVar[SectionStatus]
     SECTION_STATUS_NO_ROOM: _ClassVar[SectionStatus]
     SECTION_STATUS_DENIED: _ClassVar[SectionStatus]
+    SECTION_STATUS_ASK_LEADERS: _ClassVar[SectionStatus]
 
 class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -68,6 +70,7 @@ SECTION_KIND_FATES: SectionKind
 SECTION_KIND_HOLDERS: SectionKind
 SECTION_KIND_SNAPSHOT_READ: SectionKind
 SECTION_KIND_SNAPSHOT_SCAN: SectionKind
+SECTION_KIND_SCAN_MERGED: SectionKind
 SECTION_STATUS_UNSPECIFIED: SectionStatus
 SECTION_STATUS_OK: SectionStatus
 SECTION_STATUS_NOT_LEADER: SectionStatus
@@ -79,6 +82,7 @@ SECTION_STATUS_BEHIND: SectionStatus
 SECTION_STATUS_EXPIRED: SectionStatus
 SECTION_STATUS_NO_ROOM: SectionStatus
 SECTION_STATUS_DENIED: SectionStatus
+SECTION_STATUS_ASK_LEADERS: SectionStatus
 CONSISTENCY_UNSPECIFIED: Consistency
 CONSISTENCY_LINEARIZABLE: Consistency
 CONSISTENCY_SESSION: Consistency

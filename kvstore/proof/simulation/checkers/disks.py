@@ -17,6 +17,8 @@ from kvstore.codec.peer.host_messages import (
     LeadershipResponse,
     ReadIndexRequest,
     ReadIndexResponse,
+    ReportRequest,
+    ReportResponse,
     UnfitToLead,
 )
 from kvstore.commitlog.commit_log import CommitLog, LogPosition, LogRecord
@@ -43,7 +45,8 @@ _decode: Final = lru_cache(1024)(decode_hard_state)
 _INVARIANT: Final = "persisted before sent"
 _UNCHECKED: Final = (
     *(UnfitToLead, KeepAliveReply, LinkProbe, ReadIndexRequest, ReadIndexResponse),  # have no term
-    *(LeadershipRequest, LeadershipResponse),  # have a term per group
+    ReportRequest,
+    *(LeadershipRequest, LeadershipResponse, ReportResponse),  # have a term per group
 )
 
 
@@ -241,8 +244,8 @@ class PersistedBeforeSent(Checker):
     | VoteRequest or granted VoteResponse, real election | the term, and the vote |
     | VoteRequest or granted VoteResponse, pre-vote | nothing: the term has not begun |
     | accepted AppendResponse | the term, and the sender's log entries up to `index` |
-    | LeadershipRequest, LeadershipResponse | the term of each group |
-    | UnfitToLead, KeepAliveReply, LinkProbe | nothing: they concern the node, not a group |
+    | LeadershipRequest, LeadershipResponse, ReportResponse | the term of each group |
+    | UnfitToLead, KeepAliveReply, LinkProbe, ReportRequest | nothing: they concern no group |
     | ReadIndexRequest, ReadIndexResponse | nothing: other disks have what is committed |
     | all others | the term |
     """
@@ -259,6 +262,11 @@ class PersistedBeforeSent(Checker):
                 for each, term, _ in leadership_rows(message):
                     on_disk = hard_state_on_disk(commit_log, each)
                     self._require_term(node, each, message, term, on_disk)
+                continue
+            if isinstance(message, ReportResponse):
+                for row in message.report.allegiances:
+                    on_disk = hard_state_on_disk(commit_log, row.group)
+                    self._require_term(node, row.group, message, row.term, on_disk)
                 continue
             state = states.get(group)
             if state is None:

@@ -19,7 +19,8 @@ from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 async def check_reads_at(cluster: SimulatedCluster, client: SimulatedMachine, address: str) -> None:
     """Scans all partitions with one call to `address`, so that they share a leadership check.
 
-    Fails the run if a result lacks an entry that was committed before the call.
+    Fails the run if a result lacks an entry that was committed before the call. The same call has
+    a merged scan, which the cluster checks like any other (merged_scans.py).
     """
     committed: dict[int, int] = {}
     for node in cluster.nodes:
@@ -28,9 +29,9 @@ async def check_reads_at(cluster: SimulatedCluster, client: SimulatedMachine, ad
                 number = partition_of(group)
                 committed[number] = max(committed.get(number, 0), replica.core.commit)
     request = kv_pb2.BatchRequest(
-        partition_ids=list(committed),
-        kinds=[kv_pb2.SECTION_KIND_SCAN] * len(committed),
-        bodies=[EMPTY_SCAN] * len(committed),
+        partition_ids=[*committed, 0],
+        kinds=[kv_pb2.SECTION_KIND_SCAN] * len(committed) + [kv_pb2.SECTION_KIND_SCAN_MERGED],
+        bodies=[EMPTY_SCAN] * (len(committed) + 1),
     )
     channel = client.open_channel(cluster, address)
     try:

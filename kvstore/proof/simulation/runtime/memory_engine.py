@@ -8,7 +8,7 @@ from threading import Lock
 from typing import Self
 
 from kvstore.errors import CorruptionError, InvariantViolation
-from kvstore.storage.engine.engine import EnginePage, WriteBatch
+from kvstore.storage.engine.engine import EnginePage, ShortScan, WriteBatch, no_short_scan
 
 _ENTRY_BYTES = 24
 
@@ -205,6 +205,10 @@ class MemoryEngine:
         self.check_open()
         with self._lock:
             self._durable = self._values.copy()
+
+    def short_scans(self) -> ShortScan:
+        """Implements `Engine.short_scans`."""
+        return no_short_scan
 
     def approximate_bytes(self) -> int:
         """Returns the approximate size of the data."""

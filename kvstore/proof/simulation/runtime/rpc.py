@@ -16,7 +16,7 @@ from typing import Any, Final
 from grpc_health.v1.health_pb2 import HealthCheckRequest
 
 from kvstore.codec.byteslist import encode_list
-from kvstore.generated.kvstore.v1.kv_pb2 import BatchRequest
+from kvstore.generated.kvstore.v1.kv_pb2 import SECTION_KIND_SCAN_MERGED, BatchRequest
 from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.cpu import SimulatedCpu
@@ -169,6 +169,10 @@ def _suspend() -> Generator[None, None, None]:
     yield
 
 
+_SECTIONS_PER_MERGED_SCAN: Final = 4
+"""A merged scan takes about as much CPU time as this many other sections."""
+
+
 class SimulatedServer:
     """The RPC server of a simulated node, which runs the real handlers. Implements `Server`."""
 
@@ -177,6 +181,8 @@ class SimulatedServer:
         self.machine: Final = machine
         self.cpu = SimulatedCpu()
         """The CPU that is charged for calls, pings and connections."""
+        self.watch_merged_scans: Callable[[BatchRequest], Callable[[Any], None]] | None = None
+        """Gets each call with a merged scan as it arrives, and returns a check of the response."""
         self._methods: dict[str, Handler] = {}
         self._calls: dict[CallKey, asyncio.Task[None]] = {}
         self._streams: dict[StreamKey, PeerStreamContext | CallFailed] = {}
@@ -286,9 +292,14 @@ class SimulatedServer:
         handler = self._methods[method]
         try:
             message, costs = handler.decode(request), self.cpu.costs
-            sections = len(message.bodies) if isinstance(message, BatchRequest) else 0
+            kinds = message.kinds[:] if isinstance(message, BatchRequest) else []
+            merged = kinds.count(SECTION_KIND_SCAN_MERGED)
+            sections = len(kinds) + (_SECTIONS_PER_MERGED_SCAN - 1) * merged
+            check = self.watch_merged_scans(message) if merged and self.watch_merged_scans else None
             self.cpu.charge(self.loop, costs.call_ns + sections * costs.section_ns)
             response = await handler.serve(message, context)
+            if check is not None:
+                check(response)
         except CallFailed as end:
             respond(end)
         else:

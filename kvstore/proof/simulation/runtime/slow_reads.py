@@ -12,7 +12,15 @@ from random import Random
 from typing import Final, TypeVar
 
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.storage.engine.engine import PAGE_S_MAX, Engine, EnginePage, EngineView, WriteBatch
+from kvstore.storage.engine.engine import (
+    PAGE_S_MAX,
+    Engine,
+    EnginePage,
+    EngineView,
+    ShortScan,
+    WriteBatch,
+    no_short_scan,
+)
 
 T = TypeVar("T")
 
@@ -105,6 +113,10 @@ class ColdEngine:
     def flush(self) -> None:
         """Implements `Engine.flush`."""
         self._engine.flush()
+
+    def short_scans(self) -> ShortScan:
+        """Implements `Engine.short_scans`."""
+        return no_short_scan
 
     def approximate_bytes(self) -> int:
         """Implements `Engine.approximate_bytes`."""
