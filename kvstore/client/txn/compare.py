@@ -184,19 +184,19 @@ async def find_changed_key(
     dispatcher: Dispatcher,
     found: Mapping[bytes, Record | None],
     deadline_s: float,
-    states: set[tuple[int, int]] | None = None,
+    responses: list[Receipt] | None = None,
 ) -> bytes | None:
     """Rereads the keys of `found`, and returns one that has changed since, or None.
 
-    Adds to `states` the partition and revision at which each unchanged key was reread.
+    Appends a receipt to `responses` for each run of unchanged keys that came in one response.
     """
     results = await _read(dispatcher, TtlReads, 0, found, deadline_s)
     for key, (stored, receipt) in results.items():
         now = 0 if stored is None else decode_record(stored).mod_revision
         if now != revision_of(found[key]):
             return key
-        if states is not None:
-            states.add((receipt.partition, receipt.revision))
+        if responses is not None and (not responses or responses[-1] is not receipt):
+            responses.append(receipt)
     return None
 
 

@@ -12,6 +12,7 @@ from copy import copy
 from itertools import chain, starmap
 from typing import TYPE_CHECKING, Any, Final
 
+from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.levels import fresh_limits, require_support, require_versioned_rules
 from kvstore.client.interrupts import is_interrupt
@@ -486,12 +487,12 @@ class TxnState:
         dispatcher, _ = self._context
         # A refused commit may still hold the keys that it was to write.
         await self.wait_until_applied()
-        states: set[tuple[int, int]] = set()
-        changed = await self._find_changed_key(states)
+        responses: list[Receipt] = []
+        changed = await self._find_changed_key(responses)
         if changed is not None:
             raise changed_key_error(changed)
         has_only_keys = not self._ranges and not self._conditions
-        if has_only_keys and (len(states) <= 1 or None not in self._read_set.values()):
+        if has_only_keys and (len(responses) <= 1 or None not in self._read_set.values()):
             return
         # A key that is absent, or not in a range, may have been created and deleted between two
         # reads. Only a commit through the partitions, or a snapshot, can confirm the reads.
@@ -536,14 +537,14 @@ class TxnState:
 
     async def changed(self) -> bytes | None:
         """Implements `AsyncTransaction.changed`."""
-        return None if self._dispatcher is None else await self._find_changed_key(set())
+        return None if self._dispatcher is None else await self._find_changed_key(None)
 
-    async def _find_changed_key(self, states: set[tuple[int, int]]) -> bytes | None:
-        """Implements `changed`. Adds the partitions and revisions of the rereads to `states`."""
+    async def _find_changed_key(self, responses: list[Receipt] | None) -> bytes | None:
+        """Implements `changed`. Appends the receipts of the rereads to `responses`."""
         for keys in slices_of(list(self._read_set), _READ_KEYS):
             dispatcher, deadline_s = self._context
             found = {key: self._read_set[key] for key in keys}
-            changed = await find_changed_key(dispatcher, found, deadline_s, states)
+            changed = await find_changed_key(dispatcher, found, deadline_s, responses)
             if changed is not None:
                 return self._strip_prefix(changed)
         return None

@@ -77,6 +77,23 @@ class IntentReads:
             self.check_status(replica, intent)
         return bool(unknown)
 
+    def defer_if_torn(
+        self,
+        replica: Replica,
+        state: PartitionState,
+        request: ReadRequest,
+        records: Sequence[bytes | None],
+    ) -> bool:
+        """Defers a transaction's reread, as a scan, unless its `records` show one point in time.
+
+        That is necessary only if a key is absent. The client confirms the other keys by their
+        revisions. Returns whether the request was deferred.
+        """
+        if request.intent_checks is None or len(records) < 2 or None not in records:
+            return False
+        request.is_atomic = True
+        return self.defer_if_blocked(replica, state, request)
+
     def resume_writes(self, group: GroupId) -> None:
         """Ends a pause of writes for scans, because they have to wait for a large transaction."""
         self._pauses.end(group)
@@ -114,6 +131,7 @@ class IntentReads:
                 request.settle(self._admission.not_leader_result(replica))
                 continue
             if resolve_index > replica.core.applied:
+                checks.uncommitted.clear()  # no leadership check will follow these statuses
                 replica.defer_read(resolve_index, request)
             else:
                 replica.waiting_reads.append(request)

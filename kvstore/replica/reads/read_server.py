@@ -164,6 +164,8 @@ class ReadServer:
                 else own
             )
             if visible is not None and request.wants_ttls:
+                if self._intent_reads.defer_if_torn(replica, state, request, visible):
+                    continue
                 visible = expirer.remaining_ttls(replica, visible)
             if visible is not None:
                 result = encode_until_full(visible)

@@ -6,7 +6,8 @@ import math
 
 import pytest
 
-from kvstore.cluster.ids import Index
+from kvstore.cluster.ids import Index, replica_of
+from kvstore.cluster.raft.messages import AppendResponse
 from kvstore.codec.command import OperationKind
 from kvstore.codec.read_level import split_bound
 from kvstore.codec.record import record_value
@@ -14,8 +15,8 @@ from kvstore.codec.scan import Scan, ViewAction, decode_page
 from kvstore.codec.steps import Resolve, encode_resolve
 from kvstore.replica.reads.write_pauses import PAUSE_S_MAX
 from kvstore.replica.requests import ReadRequest, SectionStatus, SessionRead, StaleRead
-from tests.replica.participant import Participant, prepare
-from tests.replica.world import RAFT, TICK_S, stale_value_of, value_of
+from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
+from tests.replica.world import RAFT, TICK_S, NetworkTap, stale_value_of, value_of
 from tests.storage.apply.partition import put
 from tests.storage.apply.test_pieces import piece
 
@@ -133,3 +134,46 @@ def test_a_response_never_has_only_some_pieces_of_a_large_transaction(world):
     world.step((OperationKind.RESOLVE, b"one", encode_resolve(Resolve(large, first.index, 2))))
     world.report_txn_status(b"T", committed=False)
     assert found.status is None
+
+
+def replace_leader(world):
+    """Cuts the leader off, and lets the next one apply T, whose primary may then forget T."""
+    intent = world.status_requests[b"T"]
+    world.isolate(world.leader)
+    successors = [each for each in world.nodes if each.host is not world.host]
+    while not (leaders := [each for each in successors if each.host.replicas[GROUP].is_leader]):
+        world.true_s += TICK_S
+        for each in successors:  # the old leader is paused
+            each.host.tick()
+        world.run()
+    leaders[0].host.propose(
+        leaders[0].host.replicas[GROUP], command_of(resolve(b"T", intent.index))
+    )
+    world.run()
+
+
+def test_a_deposed_leader_does_not_take_a_forgotten_commit_for_undecided(world):
+    found = world.read(lambda reply: ReadRequest(reply, 0, [b"data"]))
+    replace_leader(world)
+    world.report_txn_status(b"T", committed=False)
+    assert found.status is not SectionStatus.OK
+
+
+def test_an_earlier_resolve_does_not_confirm_the_leadership_after_a_status_check(world):
+    other = world.step(prepare(b"U", put(b"other", b"new"))).number
+    found = world.read(lambda reply: ReadRequest(reply, 0, [b"data", b"other"]))
+    tap = NetworkTap(world)
+    tap.should_drop = lambda message: isinstance(message, AppendResponse)
+    resolved_at = world.host.propose(world.replica, command_of(resolve(b"U", other)))
+    world.run()
+    late, tap.should_drop = tap.messages_of(AppendResponse), lambda _message: False
+    replace_leader(world)
+    world.report_txn_status(b"T", committed=False)
+    reads = world.host.intent_reads
+    intent = world.status_requests[b"U"]
+    reads.resume(world.replica, intent, reads.take_waiting(GROUP, intent.step.id), resolved_at)
+    for message in late:
+        world.host.receive(replica_of(message.sender), ((GROUP, message),))
+    world.run()
+    assert world.replica.core.applied == resolved_at
+    assert found.status is not SectionStatus.OK

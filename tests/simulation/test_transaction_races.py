@@ -1,0 +1,127 @@
+"""Transactions whose messages arrive at the worst moment (docs/internals/protocols.md)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from kvstore import OutcomeUnknown, Put, TransactionConflict
+from kvstore.client.txn import two_phase
+from kvstore.client.txn.resolve import txn_statuses_of
+from kvstore.codec.command import OperationKind, decode_command
+from kvstore.control import intent_resolver
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from tests.simulation.stage import Holds, Program, Stage, a_stage, key_in
+
+FIRST, LAST = key_in(0), key_in(3)
+"""A transaction over both prepares in the partition of FIRST, and commits in that of LAST."""
+BESIDE_FIRST = key_in(0, "other/")
+
+
+@pytest.fixture
+def stage(monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+    monkeypatch.setattr(intent_resolver, "ABANDONED_AFTER_MS", 1500)
+    with a_stage() as stage:
+        if stage.leader(0) is stage.leader(3):
+            stage.transfer(3, stage.others(stage.leader(0))[0])
+        yield stage
+
+
+@pytest.fixture
+def undecided(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """Delays each response "undecided" of a primary partition, and collects the transactions' ids.
+    Clients do not resolve their intents."""
+    ids: list[object] = []
+
+    async def delayed(client: Any, key: bytes, txn_ids: Any, timeout_s: float) -> Any:
+        statuses = await txn_statuses_of(client, key, txn_ids, timeout_s)
+        if statuses == [None]:
+            ids.extend(txn_ids)
+            await asyncio.sleep(0.3)
+        return statuses
+
+    monkeypatch.setattr(intent_resolver, "txn_statuses_of", delayed)
+    monkeypatch.setattr(two_phase, "_BATCH_RESOLVES_ABOVE", 0)
+    monkeypatch.setattr(two_phase, "_RESOLVE_EVERY_S", 1e6)
+    return ids
+
+
+def has_step(kind: OperationKind) -> Holds:
+    return lambda _node, request: (
+        isinstance(request, pb.BatchRequest)
+        and any(
+            section == pb.SECTION_KIND_WRITE and kind in decode_command(body).kinds
+            for section, body in zip(request.kinds, request.bodies, strict=True)
+        )
+    )
+
+
+def write_both(writer: Program, **options: Any) -> Any:
+    return writer.kv.transaction(then=[Put(FIRST, "new"), Put(LAST, "new")], **options)
+
+
+def begin(reader: Program) -> Any:
+    async def enter() -> Any:
+        return await reader.kv.begin(timeout_s=30).__aenter__()
+
+    return reader.run(enter())
+
+
+def test_a_client_that_misses_the_decision_discards_no_intent(stage: Stage) -> None:
+    writer, reader = stage.program(), stage.program()
+    writing = writer.start_until(write_both(writer, timeout_s=0.5), has_step(OperationKind.COMMIT))
+    stage.cluster.network.link(stage.leader(3).name, writer.name).distance_s = 5.0
+    writer.release()
+    with pytest.raises(OutcomeUnknown):
+        stage.result(writing)
+    stage.wait(0.5)
+    assert [reader.run(reader.kv.get(key)) for key in (FIRST, LAST)] == [b"new", b"new"]
+
+
+def test_a_client_keeps_the_decision_until_its_resolves_succeed(stage: Stage) -> None:
+    writer = stage.program()
+    assert stage.result(writer.start_until(write_both(writer), has_step(OperationKind.RESOLVE)))
+    stage.wait(10.0)
+    assert not any(has_step(OperationKind.FORGET)(*each) for each in writer.sent)
+
+
+def test_a_read_that_arrives_after_the_commit_shares_no_earlier_status(
+    stage: Stage, undecided: list[object]
+) -> None:
+    writer, early, late = stage.program(), stage.program(), stage.program()
+    writing = writer.start_until(write_both(writer), has_step(OperationKind.COMMIT))
+    early.start(early.kv.get(FIRST))
+    stage.until(lambda: undecided)
+    writer.release()
+    stage.result(writing)
+    assert late.run(late.kv.get(FIRST)) == b"new"
+
+
+@pytest.mark.parametrize("keys_per_request", [1, 2])
+def test_a_reader_of_an_absent_key_sees_no_state_that_never_existed(
+    stage: Stage, undecided: list[object], keys_per_request: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """FIRST is "old" only while BESIDE_FIRST exists."""
+
+    def slices_of(keys: list[bytes], _size: int) -> Iterator[list[bytes]]:
+        keys = sorted(keys, key=lambda key: key != FIRST.encode())
+        return (keys[at : at + keys_per_request] for at in range(0, len(keys), keys_per_request))
+
+    monkeypatch.setattr("kvstore.client.txn.state.slices_of", slices_of)
+    reader, writer, other = stage.program(), stage.program(), stage.program()
+    txn = begin(reader)
+    assert reader.run(txn.get(BESIDE_FIRST)) is None
+    other.run(other.kv.put(BESIDE_FIRST, "present"))
+    other.run(other.kv.put(FIRST, "old"))
+    assert reader.run(txn.get(FIRST)) == b"old"
+    writing = writer.start_until(write_both(writer), has_step(OperationKind.COMMIT))
+    confirming = reader.start(txn.commit())
+    stage.until(lambda: undecided)
+    writer.release()
+    stage.result(writing)
+    other.run(other.kv.delete(BESIDE_FIRST))
+    with pytest.raises(TransactionConflict):
+        stage.result(confirming)
