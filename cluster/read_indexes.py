@@ -55,7 +55,10 @@ def _confirmed_leaders(
     groups: tuple[GroupId, ...], reports: tuple[tuple[Allegiance, ...], ...]
 ) -> tuple[tuple[Allegiance, ...], list[tuple[int, int]]] | None:
     """Returns each group's leader that a majority of its own voters follows, and the positions of
-    these leaders in `reports`. Returns None if a group has no such leader."""
+    these leaders in `reports`. Returns None if a group has no such leader.
+
+    Enforces invariant R5 of docs/internals/protocols.md.
+    """
     followers: dict[tuple[GroupId, Term, MemberId], set[MemberId]] = {}
     for report in reports:
         for each in report:

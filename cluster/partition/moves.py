@@ -139,7 +139,10 @@ def cancel_move(state: ClusterMap, command: CancelMove) -> MetaResult:
 
 
 def end_move(state: ClusterMap, command: EndMove) -> MetaResult:
-    """Applies `EndMove`, and makes the member with the lowest leader load the preferred leader."""
+    """Applies `EndMove`, and makes the member with the lowest leader load the preferred leader.
+
+    Enforces invariant M1 of docs/internals/protocols.md.
+    """
     info = find_partition(state, command.partition)
     if info is None:
         return refused(state, no_partition_message(state, command.partition))

@@ -219,7 +219,10 @@ def _why_needed(state: ClusterMap, node: NodeInfo) -> str:
 
 
 def replace_replica(state: ClusterMap, command: ReplaceReplica) -> MetaResult:
-    """Applies `ReplaceReplica`. Refuses if a group has no majority without the old replica."""
+    """Applies `ReplaceReplica`. Refuses if a group has no majority without the old replica.
+
+    Enforces invariant M3 of docs/internals/protocols.md.
+    """
     old = state.node(command.node_id)
     if old is None:
         return refused(state, f"the cluster has no node {command.node_id}")

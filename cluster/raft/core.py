@@ -15,7 +15,7 @@ leader without disrupting the group. A follower that another follower wakes also
 without heartbeats, the two would soon elect a new one. The host must detect the failure of a quiet
 leader's node and call `wake`. A non-voter has nothing to do when its leader is silent, so it
 becomes quiet automatically. A read wakes a group only if it needs heartbeats: with leases, or when
-the host's leadership check (`begin_read_round`) is late.
+the host's leadership check (`begin_leadership_check`) is late.
 """
 
 from __future__ import annotations
@@ -132,8 +132,8 @@ class Raft:
         """
         self._require_leader().reads.add(context, now_us)
 
-    def begin_read_round(self) -> int:
-        """Starts one leadership check (a ReadIndex round) for all waiting reads.
+    def begin_leadership_check(self) -> int:
+        """Starts one leadership check for all waiting reads.
 
         The core sends no heartbeats for the check. Instead, the host asks each peer to call
         `confirm_leader`. If the responses are lost, later heartbeats repeat the check.
@@ -142,7 +142,7 @@ class Raft:
         because the check needs no peer or because heartbeats will carry it.
         """
         leader = self._roles.leader
-        return 0 if leader is None else leader.reads.begin_host_round()
+        return 0 if leader is None else leader.reads.begin_host_check()
 
     def commit_index_for(self, peer: MemberId) -> Index:
         """Returns the commit index that this leader may send to `peer`, capped at its match
@@ -171,12 +171,12 @@ class Raft:
         configuration = state.configuration if leader is not None and leader.has_committed else None
         return Allegiance(group, state.replica, state.term, state.leader, configuration)
 
-    def on_confirmed(self, peer: MemberId, term: Term, read_round: int) -> None:
+    def on_confirmed(self, peer: MemberId, term: Term, check_number: int) -> None:
         """Records that `peer` still follows this leader of `term`, in response to the leadership
-        check (ReadIndex round) numbered `read_round`."""
+        check numbered `check_number`."""
         leader = self._roles.leader
         if leader is not None and term == self._state.term:
-            leader.on_confirmed(peer, read_round)
+            leader.on_confirmed(peer, check_number)
 
     def take_read_states(self) -> tuple[ReadState, ...]:
         """Returns the reads confirmed since the last call of this method or of `ready()`."""

@@ -2,9 +2,9 @@
 
 A voter that responds to a heartbeat promises not to help elect another leader during the
 *protection* period, which is the minimum election timeout on the voter's clock. Once a majority has
-responded to a round of heartbeats, no other leader can exist during the *lease*. The lease starts
-when that round was handed out, and lasts for the protection period less the possible clock drift.
-Reads fall back to ReadIndex whenever there is no valid lease.
+responded to the heartbeats of one leadership check, no other leader can exist during the *lease*.
+The lease starts when that check was handed out, and lasts for the protection period less the
+possible clock drift. Reads fall back to ReadIndex whenever there is no valid lease.
 
 Times are microseconds on the host's clock, which must keep running during process pauses and system
 sleep, must never be set, and must drift by at most `drift_ppm`. The host passes times in, and they
@@ -24,7 +24,7 @@ from kvstore.cluster.errors import InvariantViolation
 from kvstore.cluster.ids import MemberId
 
 _MILLION: Final = 1_000_000
-_ROUNDS_MAX: Final = 64
+_CHECKS_MAX: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,28 +90,31 @@ class LeasePromise:
 class Lease:
     """A leader's lease within one term: the time until which no other replica can be elected."""
 
-    __slots__ = ("_duration_us", "_now_us", "_rounds", "_until_us")
+    __slots__ = ("_checks", "_duration_us", "_now_us", "_until_us")
 
     def __init__(self, duration_us: int) -> None:
         self._duration_us = duration_us
         self._now_us = 0
         self._until_us = 0
-        self._rounds: deque[tuple[int, int]] = deque()
-        """Unconfirmed heartbeat rounds, as (round, time at which it was passed to the host)."""
+        self._checks: deque[tuple[int, int]] = deque()
+        """Unconfirmed leadership checks, as (check, time at which it was passed to the host)."""
 
-    def begin_round(self, number: int, now_us: int) -> None:
-        """Records that heartbeat round `number` is sent at `now_us`. If a majority confirms that
-        round, the lease counts from this time."""
+    def begin_check(self, number: int, now_us: int) -> None:
+        """Records that leadership check `number` is sent at `now_us`. If a majority confirms that
+        check, the lease counts from this time."""
         self._observe(now_us)
-        if len(self._rounds) < _ROUNDS_MAX:
-            self._rounds.append((number, now_us))
+        if len(self._checks) < _CHECKS_MAX:
+            self._checks.append((number, now_us))
 
     def confirm(self, confirmed: int) -> None:
-        """Extends the lease, now that a majority has responded to heartbeat round `confirmed`, or
-        to a later one."""
-        rounds = self._rounds
-        while rounds and rounds[0][0] <= confirmed:
-            self._until_us = rounds.popleft()[1] + self._duration_us
+        """Extends the lease, now that a majority has responded to leadership check `confirmed`, or
+        to a later one.
+
+        Enforces invariant R3 of docs/internals/protocols.md.
+        """
+        checks = self._checks
+        while checks and checks[0][0] <= confirmed:
+            self._until_us = checks.popleft()[1] + self._duration_us
 
     def is_valid(self, now_us: int) -> bool:
         """Returns whether the lease is valid at `now_us`."""
@@ -120,7 +123,7 @@ class Lease:
 
     def drop(self) -> None:
         """Ends the lease. Responses to heartbeats that were already sent cannot renew it."""
-        self._rounds.clear()
+        self._checks.clear()
         self._until_us = 0
 
     def _observe(self, now_us: int) -> None:

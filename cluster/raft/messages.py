@@ -147,8 +147,8 @@ class HeartbeatRequest:
     to: MemberId
     term: Term
     commit: Index
-    read_round: int = 0
-    """The ReadIndex round that a response confirms (6.4), or 0 for none."""
+    check_number: int = 0
+    """The leadership check that a response confirms (6.4), or 0 for none."""
     quiesce: bool = False
     """Tells the receiver to stop ticking until woken, as everything is replicated and committed."""
 
@@ -158,25 +158,25 @@ class HeartbeatRequest:
         to: MemberId,
         term: Term,
         commit: Index,
-        read_round: int = 0,
+        check_number: int = 0,
         quiesce: bool = False,
     ) -> None:
         self.sender = sender
         self.to = to
         self.term = term
         self.commit = commit
-        self.read_round = read_round
+        self.check_number = check_number
         self.quiesce = quiesce
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)
 class HeartbeatResponse:
-    """The response to a HeartbeatRequest. It repeats the request's ReadIndex round number."""
+    """The response to a HeartbeatRequest. It repeats the request's leadership check number."""
 
     sender: MemberId
     to: MemberId
     term: Term
-    read_round: int = 0
+    check_number: int = 0
     protection_us: int = 0
     """How long the sender promises not to help replace the leader (lease.py). 0 if leases are off
     or the sender's release does not have them."""
@@ -186,13 +186,13 @@ class HeartbeatResponse:
         sender: MemberId,
         to: MemberId,
         term: Term,
-        read_round: int = 0,
+        check_number: int = 0,
         protection_us: int = 0,
     ) -> None:
         self.sender = sender
         self.to = to
         self.term = term
-        self.read_round = read_round
+        self.check_number = check_number
         self.protection_us = protection_us
 
 

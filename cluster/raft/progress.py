@@ -53,14 +53,14 @@ class Progress:
         "_window_bytes",
         "_window_bytes_max",
         "bytes_max",
+        "check_number",
         "has_append_response",
         "is_request_due",
         "last_contact_at",
         "match",
         "messages_max",
         "next",
-        "protected_round",
-        "read_round",
+        "protected_check",
         "sending_ticks",
         "snapshot_at",
         "snapshot_index",
@@ -80,10 +80,10 @@ class Progress:
         requests."""
         self.last_contact_at = last_contact_at
         """The leader's tick at which the follower was last heard from."""
-        self.read_round = 0
-        """The highest ReadIndex round that the follower has confirmed."""
-        self.protected_round = 0
-        """The highest heartbeat round that the follower confirmed with a lease promise
+        self.check_number = 0
+        """The highest leadership check that the follower has confirmed."""
+        self.protected_check = 0
+        """The highest leadership check that the follower confirmed with a lease promise
         (lease.py)."""
         self.snapshot_index = 0
         """The index of the snapshot in flight, or 0 if there is none."""

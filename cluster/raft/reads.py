@@ -1,15 +1,14 @@
 """ReadIndex (dissertation 6.4): linearizable reads without a log entry.
 
-A read waits until the leader has confirmed that it was still the leader after the read arrived.
-All reads that are waiting when a `Ready` is assembled share one *round*: the leader sends a
-heartbeat with the round's number to each peer, and the response repeats that number. Round
-numbers are never reused within a term, so even a very late response confirms only rounds that
-started before it was sent. Responses are matched by round number alone, not by the ids
-(contexts) that the host gives to its reads.
+A read waits until the leader has confirmed that it was still the leader after the read arrived. All
+reads that are waiting when a `Ready` is assembled share one *leadership check*: the leader sends a
+heartbeat with the check's number to each peer, and the response repeats that number. Responses are
+matched by this number alone, not by the ids (contexts) that the host gives to its reads
+(docs/internals/protocols.md, invariant R1).
 
 A host with many groups confirms leadership without heartbeats: it sends each peer one request
-for all its groups (`Raft.begin_read_round`). If that request is lost, the next heartbeat
-carries the round's number instead.
+for all its groups (`Raft.begin_leadership_check`). If that request is lost, the next heartbeat
+carries the check's number instead.
 """
 
 from __future__ import annotations
@@ -28,38 +27,38 @@ class TooManyReads(ProposalRefused):
 class ReadIndexQueue:
     """The pending ReadIndex requests of one leader in one term."""
 
-    __slots__ = ("_count", "_count_max", "_rounds", "confirmed", "round", "waiting")
+    __slots__ = ("_checks", "_count", "_count_max", "confirmed", "latest_check", "waiting")
 
     def __init__(self, count_max: int) -> None:
         self._count_max = count_max
         self._count = 0
         self.waiting: list[int] = []
-        """The contexts of the reads that are not yet in a round."""
-        self._rounds: deque[tuple[int, Index, list[int]]] = deque()
-        """Unconfirmed rounds, as (round, commit index at its start, contexts)."""
+        """The contexts of the reads that are not yet in a check."""
+        self._checks: deque[tuple[int, Index, list[int]]] = deque()
+        """Unconfirmed checks, as (check, commit index at its start, contexts)."""
         self.confirmed: list[ReadState] = []
         """Confirmed reads that have not been passed to the host yet."""
-        self.round = 0
-        """The number of the latest round."""
+        self.latest_check = 0
+        """The number of the latest check."""
 
     def __len__(self) -> int:
         """Returns the number of unconfirmed reads."""
         return self._count
 
     @property
-    def open_round(self) -> int:
-        """The number of the leadership check (ReadIndex round) that heartbeats should carry.
+    def open_check(self) -> int:
+        """The number of the leadership check that heartbeats should carry.
 
         It is 0 if all checks are confirmed.
         """
-        return self.round if self._rounds else 0
+        return self.latest_check if self._checks else 0
 
     def is_open(self, number: int) -> bool:
-        """Returns whether any round up to `number` is unconfirmed."""
-        return bool(self._rounds) and self._rounds[0][0] <= number
+        """Returns whether any check up to `number` is unconfirmed."""
+        return bool(self._checks) and self._checks[0][0] <= number
 
     def add(self, context: int) -> None:
-        """Queues a read for the next leadership check (ReadIndex round). Raises TooManyReads."""
+        """Queues a read for the next leadership check. Raises TooManyReads."""
         if self._count >= self._count_max:
             raise TooManyReads(f"{self._count} reads wait; the limit is {self._count_max}")
         self._count += 1
@@ -72,29 +71,29 @@ class ReadIndexQueue:
             raise TooManyReads(f"{self._count_max} reads wait to be handed out; that is the limit")
         self.confirmed.append(ReadState(context, commit))
 
-    def next_round(self) -> int:
-        """Starts a heartbeat round that no read waits for, and returns its number.
+    def next_check(self) -> int:
+        """Starts a leadership check that no read waits for, and returns its number.
 
-        Confirming this round also confirms earlier rounds.
+        Confirming this check also confirms earlier checks.
         """
-        self.round += 1
-        return self.round
+        self.latest_check += 1
+        return self.latest_check
 
-    def begin_round(self, commit: Index) -> None:
-        """Starts one leadership check (round) for all waiting reads, with `commit` as their read
+    def begin_check(self, commit: Index) -> None:
+        """Starts one leadership check for all waiting reads, with `commit` as their read
         index.
 
         `commit` must cover every acknowledged write.
         """
-        self.round += 1
-        self._rounds.append((self.round, commit, self.waiting))
+        self.latest_check += 1
+        self._checks.append((self.latest_check, commit, self.waiting))
         self.waiting = []
 
     def confirm(self, confirmed: int) -> None:
-        """Confirms the reads of every ReadIndex round up to number `confirmed`."""
-        rounds = self._rounds
-        while rounds and rounds[0][0] <= confirmed:
-            _number, index, contexts = rounds.popleft()
+        """Confirms the reads of every leadership check up to number `confirmed`."""
+        checks = self._checks
+        while checks and checks[0][0] <= confirmed:
+            _number, index, contexts = checks.popleft()
             self._count -= len(contexts)
             for context in contexts:
                 self.confirmed.append(ReadState(context, index))

@@ -71,7 +71,10 @@ class ElectionTimer:
 
 
 class ReplicaState:
-    """The state that the roles of one replica share. The roles do not reference each other."""
+    """The state that the roles of one replica share. The roles do not reference each other.
+
+    Enforces invariant R4 of docs/internals/protocols.md.
+    """
 
     __slots__ = (
         "_hard_state_number",

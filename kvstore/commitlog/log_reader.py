@@ -117,6 +117,8 @@ class SegmentReader:
         """Examines the bytes after the last complete batch, to tell a torn write from corruption.
 
         Lengths there cannot be trusted, so every multiple of 8 is considered as a frame start.
+
+        Enforces invariant L2 of docs/internals/protocols.md.
         """
         missing = scan.next_batch
         last_used = last_framed = scan.end

@@ -256,6 +256,7 @@ class Compactor:
                 self._compact()
 
     def _compact(self) -> None:
+        """Enforces invariant L3 of docs/internals/protocols.md."""
         bounds: list[tuple[GroupId, Bounds]] = []
         for group, (replica, durable) in self._durable.items():
             if self._host.replicas.get(group) is not replica:

@@ -194,7 +194,10 @@ class IntentResolver:
 
     async def _run_status_checks(self, replica: Replica, intent: Intent) -> None:
         """Checks the status of the transaction of `intent`, and serves or refuses the reads that
-        wait for it. Repeats the check while further reads have arrived meanwhile."""
+        wait for it. Repeats the check while further reads have arrived meanwhile.
+
+        Enforces invariant T5 of docs/internals/protocols.md.
+        """
         intent_reads, check_key = self._host.parts.intent_reads, (replica.group, intent.step.id)
         requests = intent_reads.take_waiting(*check_key)
         while True:
@@ -445,7 +448,10 @@ class IntentResolver:
 
     async def _is_unneeded(self, txn_id: bytes, txn_status: TxnStatus) -> bool:
         """Whether a transaction's stored outcome can be deleted, because no partition still has the
-        transaction prepared."""
+        transaction prepared.
+
+        Enforces invariant T3 of docs/internals/protocols.md.
+        """
         try:
             for key, number in zip(txn_status.keys, txn_status.intents, strict=True):
                 (there,) = await txn_statuses_of(self._client, key, [txn_id], _REQUEST_TIMEOUT_S)

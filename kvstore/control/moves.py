@@ -46,6 +46,8 @@ class MoveTracker:
 
         The leader `replica` may change its group's members to match the map only if the map was
         up to date at some time after the first commit of the leader's term.
+
+        Enforces invariant M1 of docs/internals/protocols.md.
         """
         cluster_map, core = self._host.meta.map, replica.core
         if cluster_map is None:

@@ -421,7 +421,7 @@ class Node:
                 engine=storage.engine,
                 flush_worker=self._flush_worker,
                 readers=self._readers,
-                apply_round=traces.wrap_apply(storage.timed_apply)
+                apply_batch=traces.wrap_apply(storage.timed_apply)
                 if traces
                 else storage.timed_apply,
                 headers=storage.headers,

@@ -78,7 +78,7 @@ class ReplicaManager:
     def tick(self) -> None:
         """Closes the replicas that the cluster map has removed from this node.
 
-        Call this only between rounds (iterations of the host's main loop).
+        Call this only between rounds.
         """
         cluster_map = self._host.meta.map
         if cluster_map is None or cluster_map.epoch == self._reconciled_epoch:

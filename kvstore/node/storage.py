@@ -31,7 +31,7 @@ from kvstore.node.settings.settings import LOG_BATCH_BYTES_MAX, NodeSettings
 from kvstore.replica.log.log_records import STICKY_KINDS
 from kvstore.replica.log.times import TimedApply, TimedLog
 from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
-from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.applier import apply_batch
 from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.engine.engine import Engine, TornManifest
 from kvstore.storage.engine.rocks_manifest import TORN_COPY_NAME, cut_torn_tail
@@ -111,7 +111,7 @@ class NodeStorage:
         monotonic_s = dependencies.clock.monotonic_s
         self.timed_log = TimedLog(self.log, monotonic_s)
         self.headers = HeaderCache(memory.header_cache_bytes)
-        apply = partial(apply_round, self.engine, headers=self.headers, avoids_disk=True)
+        apply = partial(apply_batch, self.engine, headers=self.headers, avoids_disk=True)
         self.timed_apply = TimedApply(apply, monotonic_s)
 
     def _open_engine(self, replayed: ReplayedLogs) -> Engine:

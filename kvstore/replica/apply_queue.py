@@ -1,11 +1,11 @@
 """Queues committed entries, and decides when they are applied to the engine.
 
-If a request is waiting for an entry, the entry is applied in the same *round* (one iteration of
-the host's main loop) that commits it. A follower delays other entries until enough have
-accumulated or some ticks have passed. The entries of many rounds then share one engine write,
-which stores each partition's applied position and each session's last results only once. The
-oldest entries are applied first, a few partitions at a time. A follower avoids applying entries
-while it writes to its log, because the leader and its clients are waiting for that log write.
+If a request is waiting for an entry, the entry is applied in the same round that commits it. A
+follower delays other entries until enough have accumulated or some ticks have passed. The entries
+of many rounds then share one engine write, which stores each partition's applied position and each
+session's last results only once. The oldest entries are applied first, a few partitions at a time.
+A follower avoids applying entries while it writes to its log, because the leader and its clients
+are waiting for that log write.
 
 One turn of the event loop applies about TURN_BYTES_MAX in total. If more is due, the queue is
 *behind*. The following rounds then keep applying, oldest group first, until the queue is empty.
@@ -40,7 +40,7 @@ from kvstore.errors import ResourceExhausted
 from kvstore.replica.disk.read_ahead import ReadAhead
 from kvstore.replica.replica import Replica
 from kvstore.replica.turn_budget import TurnBudget
-from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.applier import BatchWork
 from kvstore.storage.apply.cold_reads import ColdReads, NotCached
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 from kvstore.storage.engine.engine import WriteStall
@@ -78,7 +78,7 @@ class ApplyQueue:
     def __init__(
         self,
         replicas: Mapping[GroupId, Replica],
-        apply_round: Callable[[RoundWork], list[list[bytes]]],
+        apply_batch: Callable[[BatchWork], list[list[bytes]]],
         meta: MetaStateMachine,
         on_applied: Callable[[Replica, Entry], None],
         on_map: Callable[[], None],
@@ -89,7 +89,7 @@ class ApplyQueue:
         """`on_applied` is called with a replica's last applied entry. `on_map` is called after the
         cluster map has changed. `logs_bytes` is the memory that the logs of `replicas` share."""
         self._replicas = replicas
-        self._apply_round = apply_round
+        self._apply_batch = apply_batch
         self._meta = meta
         self._on_applied = on_applied
         self._on_map = on_map
@@ -216,7 +216,7 @@ class ApplyQueue:
         """Applies the committed entries that requests are waiting for.
 
         A follower postpones its other committed entries. Once too many have accumulated, this call
-        also applies some of them. Call it once per round (iteration of the host's main loop). After
+        also applies some of them. Call it once per round. After
         the engine has refused a write, it does nothing until a retry succeeds. `write_in_flight` is
         the sequence number of the log write in progress, if any.
         """
@@ -320,7 +320,7 @@ class ApplyQueue:
             if size >= self._budget.left:
                 break
         try:
-            results = self._apply_round(
+            results = self._apply_batch(
                 [(replica.state, entries) for replica, entries in work if replica.state is not None]
             )
         except ResourceExhausted as problem:

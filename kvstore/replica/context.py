@@ -26,7 +26,7 @@ from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.replica import Replica
 from kvstore.replica.space import SpaceMonitor
 from kvstore.replica.traces import RequestTracer
-from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.applier import BatchWork
 from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 from kvstore.storage.engine.engine import Engine
@@ -51,9 +51,9 @@ class Stores:
     flush_worker: Worker
     readers: Worker
     """The threads that read ahead from the engine. Their jobs may finish in any order."""
-    apply_round: Callable[[RoundWork], list[list[bytes]]]
+    apply_batch: Callable[[BatchWork], list[list[bytes]]]
     headers: HeaderCache
-    """The cache that `apply_round` uses."""
+    """The cache that `apply_batch` uses."""
     meta: MetaStateMachine
     snapshot_chunk_bytes: int
     snapshot_bytes_per_tick: int = 1 << 40
@@ -185,7 +185,7 @@ class EngineRetries:
 class Scheduler:
     """Tracks which replicas have work for the host's main loop, and which need ticks.
 
-    The main loop runs one iteration (a round) per turn of the event loop, however much work
+    The main loop runs one round per turn of the event loop, however much work
     arrives in that turn.
 
     Idle (quiescent) groups get no ticks, and so cost nothing. Without ticks, their members
@@ -267,6 +267,8 @@ class Scheduler:
 
         A follower ignores the silence of another follower. If it woke, it would miss the heartbeats
         of its quiescent leader, and help to unseat that leader.
+
+        Enforces invariant Q2 of docs/internals/protocols.md.
         """
         for replica in self._replicas.values():
             is_affected = replica.is_leader or replica.leader == peer
@@ -303,7 +305,7 @@ class PeerOutbox:
         """The number of messages sent, excluding keep-alives."""
 
     def add(self, group: GroupId, message: PeerMessage) -> None:
-        """Queues a message during a round (an iteration of the host's main loop).
+        """Queues a message during a round.
 
         It is sent before that round ends.
         """

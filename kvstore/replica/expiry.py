@@ -107,7 +107,10 @@ class KeyExpirer(HostPart):
 
     def _leader_term(self, replica: Replica) -> _TermExpiries:
         """Returns the expiry state of the leader `replica` for its current Raft term, with the
-        partition's clock advanced to now."""
+        partition's clock advanced to now.
+
+        Enforces invariant X1 of docs/internals/protocols.md.
+        """
         applied_clock_ms = 0 if replica.state is None else replica.state.clock_ms
         now_ms, term = int(self._monotonic_s() * 1000), replica.core.term
         leader_term = self._leader_terms.get(replica.group)

@@ -154,7 +154,7 @@ class Host:
 
     @property
     def rounds(self) -> int:
-        """The number of rounds (iterations of the host's main loop) so far."""
+        """The number of rounds so far."""
         return self._rounds.count
 
     @property
@@ -197,7 +197,7 @@ class Host:
     def remove_replica(self, replica: Replica) -> None:
         """Closes `replica` after this node has left its group, and answers its waiting requests.
 
-        Call this only between rounds (iterations of the host's main loop), and not while the
+        Call this only between rounds, and not while the
         replica is installing a snapshot.
         """
         group = replica.group
@@ -243,6 +243,7 @@ class Host:
     def _receive_host_message(
         self, sender: ReplicaId, group: GroupId, message: HostMessage
     ) -> None:
+        """Enforces invariant M2 of docs/internals/protocols.md."""
         if isinstance(message, (LeadershipRequest, LeadershipResponse)):
             self.parts.checks.receive(message)
             return

@@ -129,7 +129,7 @@ def _apply_queue(
 ) -> ApplyQueue:
     return ApplyQueue(
         shared.replicas,
-        shared.stores.apply_round,
+        shared.stores.apply_batch,
         shared.stores.meta,
         callbacks.on_applied,
         shared.on_map,

@@ -133,7 +133,9 @@ class Proposer(HostPart):
         entries, the writes are refused at once. The leader would not step down in that case, so
         the callers would wait in vain.
 
-        Call this at the start of a round (iteration of the host's main loop).
+        Call this at the start of a round.
+
+        Enforces invariant S1 of docs/internals/protocols.md.
         """
         may_all_commit = self._admission.may_all_commit(len(self._writers))
         for group, replica in list(self._writers.items()):

@@ -192,6 +192,8 @@ class Replica:
 
         After a loss of leadership, refuses all requests that are not yet proposed or confirmed, and
         returns the proposed writes, whose outcome is unknown.
+
+        Enforces invariant E3 of docs/internals/protocols.md.
         """
         for state in ready.read_states:
             self._confirm(state)

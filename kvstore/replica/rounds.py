@@ -97,7 +97,10 @@ class Rounds(HostPart):
 
     def _process_ready(self, replica: Replica, now_us: int | None) -> None:
         """Fetches the pending output (`Ready`) of the Raft core of `replica`, and queues its
-        entries to be persisted or applied and its messages to be sent."""
+        entries to be persisted or applied and its messages to be sent.
+
+        Enforces invariant L1 of docs/internals/protocols.md.
+        """
         group, core = replica.group, replica.core
         ready = core.ready(now_us, not self.applies.has_backlog(group))
         in_doubt = replica.on_ready(ready)

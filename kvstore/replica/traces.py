@@ -18,7 +18,7 @@ from kvstore.codec.peer.host_messages import TracedEntry
 from kvstore.replica.log.log_pipeline import PendingReady
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import Request, SectionResult, SectionStatus, WriteRequest
-from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.applier import BatchWork
 
 OPEN_MAX: Final = 1024
 """The limit on requests that are traced at the same time."""
@@ -217,13 +217,13 @@ class RequestTracer:
                     traced.commit = None
 
     def wrap_apply(
-        self, apply_round: Callable[[RoundWork], list[list[bytes]]]
-    ) -> Callable[[RoundWork], list[list[bytes]]]:
-        """Returns `apply_round`, wrapped to record apply spans."""
+        self, apply_batch: Callable[[BatchWork], list[list[bytes]]]
+    ) -> Callable[[BatchWork], list[list[bytes]]]:
+        """Returns `apply_batch`, wrapped to record apply spans."""
 
-        def apply(work: RoundWork) -> list[list[bytes]]:
+        def apply(work: BatchWork) -> list[list[bytes]]:
             began_s = self._monotonic_s()
-            results = apply_round(work)
+            results = apply_batch(work)
             if self._proposed:
                 pairs = zip(work, results, strict=False)
                 applied = [(state, entries[: len(done)]) for (state, entries), done in pairs]
@@ -232,7 +232,7 @@ class RequestTracer:
 
         return apply
 
-    def _on_applied(self, work: RoundWork, began_s: float) -> None:
+    def _on_applied(self, work: BatchWork, began_s: float) -> None:
         now_s = self._monotonic_s()
         for state, entries in work:
             for entry in entries:

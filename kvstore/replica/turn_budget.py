@@ -40,7 +40,7 @@ class TurnBudget:
             self._schedule_round()
 
     def begin_round(self) -> None:
-        """Renews the budget at the start of a round (an iteration of the host's main loop).
+        """Renews the budget at the start of a round.
 
         If the budget was exhausted, it is renewed only after PAUSE_ROUNDS more rounds, so that
         other work can run in between.

@@ -3,6 +3,8 @@
 `logs.json.xz` in the folder of a release is what this program printed with it, for logs that
 tests/storage/apply/test_model.py drew, and since 0.8.0 for that of large_log.py. It reads the logs
 as JSON: lists of commands in hex.
+
+In 0.10.0 and earlier, `apply_batch` was called `apply_round`.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from hashlib import sha256
 
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.applier import apply_batch
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.partition_state import PartitionState
 
@@ -24,7 +26,7 @@ def digests(log):
     state = PartitionState(engine, 1)
     for index, command in enumerate(log, 1):
         entry = Entry(index, 1, EntryKind.NORMAL, bytes.fromhex(command))
-        [[result]] = apply_round(engine, [(state, [entry])])
+        [[result]] = apply_batch(engine, [(state, [entry])])
         page = engine.scan(replica_prefix(1, 0), replica_end(1, 0), limit=10**6, bytes_max=1 << 30)
         yield sha256(repr((result, page.keys, page.values)).encode()).hexdigest()[:8]
 

@@ -30,7 +30,7 @@ from kvstore.codec.byteslist import CodecError, checksum
 from kvstore.codec.peer.host_messages import SnapshotAck, SnapshotChunk
 from kvstore.codec.peer.snapshot import RECORD_BYTES_MAX, encode_records
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
-from kvstore.net.wire.peer import PeerHandshake, decode_round, encode_round
+from kvstore.net.wire.peer import PeerHandshake, decode_peer_batch, encode_peer_batch
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.replica import Replica
 from kvstore.replica.snapshot.receiver import STREAMS_MAX, SnapshotReceiver
@@ -142,7 +142,7 @@ class Fuzzer:
 
     def _decode(self, data: bytes) -> None:
         try:
-            messages = decode_round(pb.Round.FromString(data))
+            messages = decode_peer_batch(pb.Round.FromString(data))
         except (DecodeError, CodecError) as problem:
             self.outcomes[type(problem).__name__] += 1
             return
@@ -226,7 +226,7 @@ class Fuzzer:
         messages: list[GroupMessage] = [(group, self._next_chunk(group)) for _ in range(2)]
         for _, message in messages:
             cast("Any", message).checksum &= (1 << 32) - 1
-        return self._damaged(encode_round(LEADER, ME, HANDSHAKE, messages).SerializeToString())
+        return self._damaged(encode_peer_batch(LEADER, ME, HANDSHAKE, messages).SerializeToString())
 
     def _damaged(self, data: bytes) -> bytes:
         random = self._random

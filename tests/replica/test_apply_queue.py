@@ -19,7 +19,7 @@ from kvstore.replica.apply_queue import (
     ApplyQueue,
 )
 from kvstore.replica.replica import Replica
-from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.applier import BatchWork
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 PARTITION = GroupId(1)
@@ -45,7 +45,7 @@ class QueueHarness:
         }
         self.queue = ApplyQueue(
             self.replicas,
-            self.apply_round,
+            self.apply_batch,
             cast("MetaStateMachine", SimpleNamespace(apply=self.apply_meta)),
             lambda replica, last: self.done.append(f"{replica.group} has {last.index}"),
             lambda: None,
@@ -54,7 +54,7 @@ class QueueHarness:
             1 << 20,
         )
 
-    def apply_round(self, work: RoundWork) -> list[list[bytes]]:
+    def apply_batch(self, work: BatchWork) -> list[list[bytes]]:
         self._record(PARTITION, work[0][1])
         return [[b"" for _ in entries] for _state, entries in work]
 

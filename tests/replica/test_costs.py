@@ -18,7 +18,7 @@ from kvstore.cluster.ids import META_GROUP, ReplicaId, group_of
 from kvstore.codec.command import HISTORY_KINDS, OperationKind, encode_command
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.commitlog.commit_log import LogPosition, LogRecord
-from kvstore.net.wire.peer import PeerHandshake, encode_round
+from kvstore.net.wire.peer import PeerHandshake, encode_peer_batch
 from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.requests import ReadRequest, SectionStatus
 from tests.replica.world import LONG_TICKS, RecordedReply, World
@@ -66,7 +66,7 @@ def measure(batch: Callable[[World, int], RecordedReply], partitions: int) -> Co
 
     def count_bytes(sender: ReplicaId, to: ReplicaId, messages: tuple[object, ...]) -> None:
         nonlocal sent
-        sent += encode_round(sender, to, HANDSHAKE, messages).ByteSize()  # type: ignore[arg-type]
+        sent += encode_peer_batch(sender, to, HANDSHAKE, messages).ByteSize()  # type: ignore[arg-type]
         deliver(sender, to, messages)  # type: ignore[arg-type]
 
     def totals() -> list[int]:

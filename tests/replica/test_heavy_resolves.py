@@ -26,7 +26,7 @@ def prepared(world):
 @pytest.mark.parametrize("level", [ELASTIC, LEVEL])
 def test_no_turn_applies_more_resolves_than_the_weight_limit(monkeypatch, level):
     monkeypatch.setattr(heavy_resolves, "COMPLEX_WEIGHT_MAX", 4)
-    monkeypatch.setattr(applier, "ROUND_WORK_BYTES", 4 * KEY_COST_BYTES)
+    monkeypatch.setattr(applier, "BATCH_WORK_BYTES", 4 * KEY_COST_BYTES)
     world = Participant(level)
     state, rounds = world.replica.state, {}
     reply = world.write(GROUP, command_of(*prepared(world)), world.leader)

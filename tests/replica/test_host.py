@@ -15,7 +15,7 @@ from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.requests import SectionStatus
-from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.applier import BatchWork
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import LONG_TICKS, RAFT, World, value_of
 
@@ -265,13 +265,13 @@ def test_a_restart_replays_a_long_log_in_small_pieces(world: World) -> None:
     pieces: list[int] = []
     world.start(me, crashed.files, MemoryEngine())
     host = world.members[me].host
-    apply_round = host.parts.applies._apply_round
+    apply_batch = host.parts.applies._apply_batch
 
-    def watch(work: RoundWork) -> list[list[bytes]]:
+    def watch(work: BatchWork) -> list[list[bytes]]:
         pieces.append(sum(len(entry.data) for _state, entries in work for entry in entries))
-        return apply_round(work)
+        return apply_batch(work)
 
-    host.parts.applies._apply_round = watch
+    host.parts.applies._apply_batch = watch
     world.until(lambda: set(host.replicas) == set(last))
     world.until(lambda: all(host.replicas[group].core.applied >= last[group] for group in last))
     assert sum(pieces) > 40 * 50 * len(value)

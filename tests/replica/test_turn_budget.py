@@ -101,7 +101,7 @@ def test_one_heavy_read_is_served_per_turn(world: World) -> None:
 def test_small_commands_that_rewrite_large_values_take_several_turns(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(applier, "ROUND_WORK_BYTES", 1000)
+    monkeypatch.setattr(applier, "BATCH_WORK_BYTES", 1000)
     keys, host = keys_of(world), world.members[LEADER].host
     for key in keys:
         world.put(key, bytes(1000), LEADER)

@@ -63,7 +63,7 @@ from kvstore.replica.scrub.scrubber import ScrubPolicy
 from kvstore.replica.space import SpaceMonitor
 from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
 from kvstore.replica.watch.history import HistoryLimits
-from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.applier import apply_batch
 from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 from kvstore.system.environment import GroupMessage, PeerMessage
@@ -201,7 +201,7 @@ class Member:
                 engine=engine,
                 flush_worker=self.flush_worker,
                 readers=self.readers,
-                apply_round=partial(apply_round, engine, headers=headers, avoids_disk=True),
+                apply_batch=partial(apply_batch, engine, headers=headers, avoids_disk=True),
                 headers=headers,
                 meta=MetaStateMachine(engine),
                 snapshot_chunk_bytes=world.snapshot_chunk_bytes,

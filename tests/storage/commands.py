@@ -11,7 +11,7 @@ from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.record import Record
-from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.applier import apply_batch
 from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.state.partition_state import PartitionState
@@ -80,4 +80,4 @@ def apply_commands(
     headers: HeaderCache | None = None,
 ) -> list[list[bytes]]:
     """Applies one round of (index, command) pairs, all of one term."""
-    return apply_round(engine, [(state, log_entries(pairs)) for state, pairs in work], headers)
+    return apply_batch(engine, [(state, log_entries(pairs)) for state, pairs in work], headers)

@@ -156,7 +156,7 @@ class Follower:
         protection_us = 0 if state.protection is None else state.protection.duration_us
         state.send(
             HeartbeatResponse(
-                state.replica, request.sender, state.term, request.read_round, protection_us
+                state.replica, request.sender, state.term, request.check_number, protection_us
             )
         )
 

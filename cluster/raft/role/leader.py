@@ -215,7 +215,10 @@ class Leader:
 
     def _can_quiesce(self) -> bool:
         """Returns whether the group may stop ticking: every peer is active and caught up, and no
-        work is pending."""
+        work is pending.
+
+        Enforces invariant Q1 of docs/internals/protocols.md.
+        """
         log = self._state.log
         last = log.last_index
         if not log.applied == log.commit == log.persisted == last:
@@ -283,8 +286,8 @@ class Leader:
         progress.on_heartbeat_response(last_index)
         if progress.needs_append(last_index):
             self._append_due = True
-        if response.read_round:
-            self.reads.on_response(progress, response.read_round, response.protection_us)
+        if response.check_number:
+            self.reads.on_response(progress, response.check_number, response.protection_us)
 
     def on_snapshot_failed(self, peer: MemberId, index: Index) -> None:
         """Records that the snapshot at `index` that was sent to `peer` will not arrive."""
@@ -294,13 +297,13 @@ class Leader:
 
     # Reads
 
-    def on_confirmed(self, peer: MemberId, read_round: int) -> None:
-        """Records that `peer` still follows this leader, in response to ReadIndex round
-        `read_round`."""
+    def on_confirmed(self, peer: MemberId, check_number: int) -> None:
+        """Records that `peer` still follows this leader, in response to leadership check
+        `check_number`."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.last_contact_at = self._now
-            self.reads.on_response(progress, read_round)
+            self.reads.on_response(progress, check_number)
 
     # Transfer and removal
 
@@ -316,12 +319,12 @@ class Leader:
     # Bundle assembly
 
     def send_pending(self, now_us: int | None) -> None:
-        """Sends what is due: one ReadIndex round for all waiting reads, heartbeats and entries."""
-        if self.reads.begin_round():
+        """Sends what is due: one leadership check for all waiting reads, heartbeats and entries."""
+        if self.reads.begin_check():
             self._heartbeat_due = True
         if self._heartbeat_due:
             self._heartbeat_due = False
-            self.replication.send_heartbeats(self.reads.heartbeat_round(now_us))
+            self.replication.send_heartbeats(self.reads.heartbeat_check(now_us))
         if self._append_due:
             self._append_due = False
             self.replication.send_entries(self._now)

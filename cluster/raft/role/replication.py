@@ -72,13 +72,13 @@ class Replication:
             progress.sending_ticks = 0
         return is_steady
 
-    def send_heartbeats(self, read_round: int) -> None:
-        """Sends each peer a heartbeat, whose response confirms `read_round`."""
+    def send_heartbeats(self, check_number: int) -> None:
+        """Sends each peer a heartbeat, whose response confirms `check_number`."""
         state = self._state
         for peer in self.progress:
             commit = self.commit_index_for(peer)
             state.send(
-                HeartbeatRequest(state.replica, peer, state.term, commit, read_round, state.quiet)
+                HeartbeatRequest(state.replica, peer, state.term, commit, check_number, state.quiet)
             )
 
     def commit_index_for(self, peer: MemberId) -> Index:

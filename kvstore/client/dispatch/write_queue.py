@@ -82,7 +82,10 @@ class WriteSession:
         self.client, self.opened_after, self._is_resumed = client, opened_after, True
 
     def seal(self, section: WriteSection, known_index: int) -> None:
-        """Assigns the write batch `section` its request id, just before it is sent."""
+        """Assigns the write batch `section` its request id, just before it is sent.
+
+        Enforces invariant E2 of docs/internals/protocols.md.
+        """
         sequence = self._next_sequence
         if self._is_resumed:
             self._is_resumed, section.doubt_reason = False, "the first attempt got no result"
@@ -235,6 +238,8 @@ class WriteQueue(PartitionQueue[WriteSection]):
         If the attempt may nevertheless have been applied, `doubt` gives the reason. Returns
         True if the caller must now retry or fail the batch. Returns False if the batch is
         already finished, or if another attempt is in flight or queued.
+
+        Enforces invariant E3 of docs/internals/protocols.md.
         """
         section.attempts_in_flight -= 1
         if doubt is not None:

@@ -81,6 +81,7 @@ class _FencingPut(Put):
     lock: bytes = b""
 
     def _change(self, fence: Fence | None) -> Mutation:
+        """Enforces invariant F2 of docs/internals/protocols.md."""
         return super()._change(Fence(self.lock, OWN_REVISION))
 
 

@@ -230,6 +230,8 @@ class TwoPhaseCommit:
         """Sends the commit to the primary partition, and reports the outcome to `decided`.
 
         Then tells the other partitions to apply or discard their prepared writes (intents).
+
+        Enforces invariant T2 of docs/internals/protocols.md.
         """
         step = Commit(
             self._id,

@@ -50,7 +50,7 @@ class KeepAliveReply:
 # per group would cost more than the reads. So one request covers all groups.
 
 ROW_LENGTH: Final = 4
-"""The number of integers per group in a leadership check: group id, term, read round
+"""The number of integers per group in a leadership check: group id, term, check number
 (cluster/raft/reads.py), and the commit index, capped at what the receiver has persisted."""
 
 

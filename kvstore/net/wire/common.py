@@ -1,7 +1,7 @@
 """Encodes the most frequent Raft messages as rows of numbers.
 
 The format is `CommonMessages` in proto/cluster/v1/peer.proto. A node that leads many groups
-sends dozens of appends and heartbeats in one message batch (a round). As rows, all of them
+sends dozens of appends and heartbeats in one message batch. As rows, all of them
 together cost one list conversion. As protobuf messages, each would cost an object and several
 field accesses.
 
@@ -71,10 +71,10 @@ class CommonMessageEncoder:
             accepted = int(message.accepted)
             put((_APPEND_RESPONSE, group, message.term, message.index, *hint, accepted))
         elif isinstance(message, HeartbeatRequest):
-            request_fields = message.commit, message.read_round, int(message.quiesce)
+            request_fields = message.commit, message.check_number, int(message.quiesce)
             put((_HEARTBEAT_REQUEST, group, message.term, *request_fields, 0))
         elif isinstance(message, HeartbeatResponse):
-            response_fields = message.read_round, message.protection_us
+            response_fields = message.check_number, message.protection_us
             put((_HEARTBEAT_RESPONSE, group, message.term, *response_fields, 0, 0))
         else:
             return False

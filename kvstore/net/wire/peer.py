@@ -1,6 +1,6 @@
-"""Encodes and decodes the message batches (rounds) between nodes: proto/cluster/v1/peer.proto.
+"""Encodes and decodes the message batches between nodes: proto/cluster/v1/peer.proto.
 
-The sender and receiver are stated once per round, and not repeated in each message.
+The sender and receiver are stated once per batch, and not repeated in each message.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ _MULTI_GROUP_KINDS: Final = (pb.MESSAGE_KIND_LEADERSHIP_QUESTION, pb.MESSAGE_KIN
 _NO_MEMBER_EPOCHS: Final = (0, 0)
 
 _Add = Callable[..., object]
-"""Appends a message with the given fields to a round."""
+"""Appends a message with the given fields to a batch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,10 +88,10 @@ class PeerHandshake:
     """The index of the last recovery in the sender's cluster map, or 0."""
 
 
-def encode_round(
+def encode_peer_batch(
     sender: ReplicaId, to: ReplicaId, handshake: PeerHandshake, messages: Iterable[GroupMessage]
 ) -> pb.Round:
-    """Returns the batch (round) that carries `messages` from `sender` to `to`."""
+    """Returns the batch that carries `messages` from `sender` to `to`."""
     encoded = encode_messages(messages)
     encoded.sender_replica_id = sender
     encoded.receiver_replica_id = to
@@ -165,8 +165,8 @@ def decode_handshake(message: pb.Round) -> PeerHandshake:
     )
 
 
-def decode_round(message: pb.Round) -> list[GroupMessage]:
-    """Decodes the messages of a batch (round) from a peer. Raises CodecError for an unknown kind.
+def decode_peer_batch(message: pb.Round) -> list[GroupMessage]:
+    """Decodes the messages of a batch from a peer. Raises CodecError for an unknown kind.
 
     Messages of the common kinds come first; Raft does not depend on their order.
     """
@@ -425,7 +425,7 @@ class _FieldMappingCodec:
         self._fields = fields
 
     def encode(self, add: _Add, group: GroupId, message: PeerMessage) -> None:
-        """Appends `message` to the batch (round) for a peer."""
+        """Appends `message` to the batch for a peer."""
         values = {field: getattr(message, name) for name, field in self._fields.items()}
         add(group_id=group, kind=self._kind, **values)
 

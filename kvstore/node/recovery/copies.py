@@ -17,7 +17,7 @@ from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
 from kvstore.service.rpc.handlers import Context
-from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.applier import apply_batch
 from kvstore.storage.engine.keys import generation_key, replica_prefix
 from kvstore.storage.engine.overlay import OverlayEngine
 from kvstore.storage.state.partition_state import PartitionState
@@ -130,7 +130,7 @@ class CopyReader:
             if first < log.first_index() or last > log.last_index() or log.term(last) != term:
                 raise ScanExpired(_CLOSED)
             entries = list(log.entries(first, Index(last + 1), _STEP_BYTES))
-            apply_round(state.engine, [(state, entries)])
+            apply_batch(state.engine, [(state, entries)])
             if state.engine.approximate_bytes() > _UNAPPLIED_BYTES_MAX:
                 self.close()
                 raise ResourceExhausted(

@@ -48,7 +48,7 @@ from kvstore.replica.log.log_store import entries_after
 from kvstore.replica.replica import Replica
 from kvstore.security.requirements import SecurityRequirements
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, service_methods
-from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.applier import apply_batch
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 _FROZEN_MESSAGE: Final = f"{FROZEN}; {FROZEN_ADVICE}"
@@ -288,5 +288,5 @@ def _apply_logs(
         replicas[group] = replica
         for entries in entries_after(replica.log, replica.core.applied):
             if replica.state is not None:
-                apply_round(engine, [(replica.state, entries)])
+                apply_batch(engine, [(replica.state, entries)])
     return replicas

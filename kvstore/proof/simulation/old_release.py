@@ -20,7 +20,7 @@ from kvstore.codec.peer.host_messages import KeepAliveReply, ReportRequest
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.status import CallFailed
-from kvstore.net.wire.peer import decode_round
+from kvstore.net.wire.peer import decode_peer_batch
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer, StreamKey
@@ -47,7 +47,7 @@ class OldReleaseServer(SimulatedServer):
         self._level = level
         self._checked_batches: set[bytes] = set()
 
-    def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
+    def receive_batch(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
         """Checks that the older release could read a peer's message batch, then delivers it."""
         if data not in self._checked_batches:
             self._checked_batches.add(data)
@@ -59,7 +59,7 @@ class OldReleaseServer(SimulatedServer):
                 self.loop.kernel.fail(
                     Violation("old nodes understand", f"{self.machine} is sent {unknown}")
                 )
-        return super().receive_round(key, method, data)
+        return super().receive_batch(key, method, data)
 
     def check_map_level(self, cluster_map: ClusterMap | None) -> None:
         """Checks that this node supports the feature level of its applied cluster map."""
@@ -69,7 +69,7 @@ class OldReleaseServer(SimulatedServer):
 
 def _unknown_at_level(message: pb.Round, level: int) -> Iterator[str]:
     """Yields the parts of a peer's batch that came with a higher feature level than `level`."""
-    for group, decoded in decode_round(message):
+    for group, decoded in decode_peer_batch(message):
         if isinstance(decoded, KeepAliveReply) and level < VERSIONED_RULES:
             yield "a reply to a keep-alive"
         if isinstance(decoded, ReportRequest) and level < MERGED_SCANS:
@@ -103,7 +103,7 @@ def _unknown_at_level_0(message: pb.Round) -> Iterator[str]:
             yield f"message kind {each.kind}"
         elif each.configuration:
             yield from _unknown_in_members(each.configuration)
-    for group, decoded in decode_round(message):
+    for group, decoded in decode_peer_batch(message):
         if isinstance(decoded, AppendRequest):
             for entry in decoded.entries:
                 yield from _unknown_in_entry(entry, is_meta=group == META_GROUP)

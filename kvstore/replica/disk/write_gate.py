@@ -57,7 +57,7 @@ class WriteGate:
     def holds(self, replica: Replica) -> bool:
         """Returns whether the first of the waiting writes of `replica` must wait for the disk.
 
-        If so, a round (iteration of the host's main loop) is scheduled once its records are cached.
+        If so, a round is scheduled once its records are cached.
         """
         state, first = replica.state, replica.waiting_writes[0]
         if state is None or first.is_prefetched:

@@ -163,6 +163,8 @@ class LogPipeline(HostPart):
         If `ready` has nothing to write and no earlier write to wait for, returns a `PendingReady`
         instead, for the caller to complete at once. A change of the commit index alone is not
         written: it is only a hint, and would cost a sync.
+
+        Enforces invariant L1 of docs/internals/protocols.md.
         """
         if not ready.must_sync:
             last = self._last.get(group)

@@ -8,7 +8,7 @@ from typing import Final
 
 from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.replica.log.log_pipeline import AppendLog
-from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.applier import BatchWork
 from kvstore.system.histogram import Histogram
 
 _PERCENTILE: Final = 0.99
@@ -89,21 +89,21 @@ class TimedLog:
 
 
 class TimedApply:
-    """Wraps `Stores.apply_round` to time each write to the engine."""
+    """Wraps `Stores.apply_batch` to time each write to the engine."""
 
     def __init__(
         self,
-        apply_round: Callable[[RoundWork], list[list[bytes]]],
+        apply_batch: Callable[[BatchWork], list[list[bytes]]],
         monotonic_s: Callable[[], float],
     ) -> None:
-        self._apply_round = apply_round
+        self._apply_batch = apply_batch
         self._monotonic_s = monotonic_s
         self.all: Final = Histogram()
         """All writes since the start."""
 
-    def __call__(self, work: RoundWork) -> list[list[bytes]]:
-        """Applies `work`, as `apply_round` does."""
+    def __call__(self, work: BatchWork) -> list[list[bytes]]:
+        """Applies `work`, as `apply_batch` does."""
         began_s = self._monotonic_s()
-        results = self._apply_round(work)
+        results = self._apply_batch(work)
         self.all.observe(self._monotonic_s() - began_s)
         return results

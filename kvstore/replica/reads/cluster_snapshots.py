@@ -1,7 +1,7 @@
 """A node's part in cluster-wide snapshots: pausing writes, and opening point-in-time views.
 
 A client pauses all leaders, has each leader open a view of its partitions, and resumes them
-(docs/use/transactions.md). While a partition is paused, its leader proposes nothing that changes
+(docs/internals/protocols.md). While a partition is paused, its leader proposes nothing that changes
 what readers see, except to resolve transactions that have committed.
 
 The views stay on this node even if it stops leading. They pin disk space and memory, so their

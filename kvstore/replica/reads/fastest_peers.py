@@ -17,7 +17,7 @@ from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.configuration import Configuration
 
 _ALL_EVERY: Final = 64
-"""One in this many rounds of requests goes to all peers."""
+"""One in this many checks goes to all peers."""
 _LATE_S: Final = 0.02
 _WEIGHT: Final = 0.25
 """The weight of the newest response in a peer's average latency."""
@@ -35,7 +35,7 @@ class FastestPeers:
         self._latency_s: dict[ReplicaId, float] = {}
         self._requested_s: dict[ReplicaId, float] = {}
         """The time of each peer's oldest unanswered request."""
-        self._rounds = 0
+        self._checks = 0
         self._asks_all = True
         self._chosen: dict[frozenset[MemberId], Sequence[MemberId]] = {}
         """The choice for each set of voters, until the requests are sent."""
@@ -63,9 +63,9 @@ class FastestPeers:
     def on_requests_sent(self, nodes: Sequence[ReplicaId]) -> None:
         """Records that leadership checks are being sent to `nodes`, to measure their latency."""
         now_s = self._monotonic_s()
-        self._rounds += 1
+        self._checks += 1
         self._chosen.clear()
-        self._asks_all = self._rounds % _ALL_EVERY == 0
+        self._asks_all = self._checks % _ALL_EVERY == 0
         for node in nodes:
             if now_s - self._requested_s.setdefault(node, now_s) > _LATE_S:
                 self._asks_all = True

@@ -1,18 +1,10 @@
 """Serves reads of keys on which a multi-partition transaction has a pending write (intent).
 
-An intent is a write that is prepared but not yet applied. Only the transaction's primary
-partition knows whether the transaction has committed, so the read waits for a status check in
-that partition:
-
-- If the transaction has committed, the intent is resolved (applied) before the read is served.
-- Otherwise the key's current value is correct, provided that the intent still exists after this
-  node has confirmed its leadership again. The intent's existence proves that the primary had
-  not simply forgotten the transaction, which it does only when none of its intents is left.
-
-That suffices for single keys. A scan must also show one point in time. A write to this
-partition may have been caused by a transaction that committed after the scan checked its
-status. So any write invalidates the scan's checks, and the scan then pauses writes and checks
-again.
+An intent is a write that is prepared but not yet applied. Only the transaction's primary partition
+knows whether the transaction has committed, so the read waits for a status check in that partition.
+It then waits for the intent to be resolved, or for another leadership check. A scan also starts
+over, with writes paused, if the partition has changed meanwhile. Invariants T5 and T6 of
+docs/internals/protocols.md say why.
 
 The first remaining piece of a large transaction stands for all of them. Once the partition applies
 that piece, earlier checks no longer count, so no response has only some of the pieces.
@@ -53,6 +45,8 @@ class IntentReads:
         """Defers `request` if it must first learn whether a prepared transaction has committed.
 
         Returns whether the request was deferred.
+
+        Enforces invariant T6 of docs/internals/protocols.md.
         """
         if request.view is not None:
             return False  # it reads from a view opened earlier
@@ -88,6 +82,8 @@ class IntentReads:
 
         That is necessary only if a key is absent. The client confirms the other keys by their
         revisions. Returns whether the request was deferred.
+
+        Enforces invariant T6 of docs/internals/protocols.md.
         """
         if request.intent_checks is None or len(records) < 2 or None not in records:
             return False
@@ -117,6 +113,8 @@ class IntentReads:
 
         `resolve_index` is the index of the entry that applies the transaction's writes, or 0 if it
         had not committed.
+
+        Enforces invariant T5 of docs/internals/protocols.md.
         """
         for request in requests:
             checks = request.intent_checks

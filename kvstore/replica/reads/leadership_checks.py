@@ -4,7 +4,7 @@ The check runs at most once per turn of the event loop, for all groups together,
 as many peers as a majority needs.
 
 ```
- reads ─▶ core.begin_read_round ──▶ request ──▶ peer: core.confirm ─┐
+ reads ─▶ core.begin_leadership_check ──▶ request ──▶ peer: core.confirm ─┐
  reads ◀─ core.take_read_states ◀── core.on_confirmed ◀── response ◀┘
 ```
 
@@ -50,13 +50,16 @@ class LeadershipChecks:
         """The requests to send at the end of this round, by node."""
 
     def begin(self, replica: Replica) -> None:
-        """Includes the group of `replica` in the next leadership check, for its new reads."""
+        """Includes the group of `replica` in the next leadership check, for its new reads.
+
+        Enforces invariant R1 of docs/internals/protocols.md.
+        """
         core, me = replica.core, replica.me
-        read_round = core.begin_read_round()
-        if read_round:
+        check_number = core.begin_leadership_check()
+        if check_number:
             group, term = replica.group, core.term
             for peer in self._fastest.choose(core.configuration, core.peers):
-                row = (group, term, read_round, core.commit_index_for(peer))
+                row = (group, term, check_number, core.commit_index_for(peer))
                 node = replica_of(peer)
                 request = self._unsent.get(node)
                 if request is None:

@@ -169,7 +169,10 @@ class MergedScans(HostPart):
 
     def _commit(self, cohort: _Cohort, found: ReadIndexes) -> Fallback | None:
         """Commits each replica's entries up to its read index, or returns why `cohort` cannot wait
-        for them."""
+        for them.
+
+        Enforces invariant R6 of docs/internals/protocols.md.
+        """
         now_s = self._shared.monotonic_s()
         self._report_s += (now_s - cohort.since_s - self._report_s) * _WEIGHT
         cohort.indexes, cohort.since_s, cohort.tick = found.indexes, now_s, self._ticks
@@ -209,7 +212,10 @@ class MergedScans(HostPart):
                 self._gate.in_turn(scan, scan.expiry_tick, partial(self._serve, scan, self._states))
 
     def _serve(self, request: MergedScan, states: list[PartitionState]) -> None:
-        """Reads the range of `request` from `states`, which have applied its read indexes."""
+        """Reads the range of `request` from `states`, which have applied its read indexes.
+
+        Enforces invariant R6 of docs/internals/protocols.md.
+        """
         scan = request.scan
         if scan is None:
             return  # it has expired, or its caller has gone

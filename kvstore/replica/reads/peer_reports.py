@@ -58,7 +58,10 @@ class PeerReports:
                 del self._awaited_since[node]
 
     def read_indexes(self, groups: tuple[GroupId, ...], number: int) -> ReadIndexes | None:
-        """Returns the read indexes for reads that arrived before the request `number`, or None."""
+        """Returns the read indexes for reads that arrived before the request `number`, or None.
+
+        Enforces invariant R5 of docs/internals/protocols.md.
+        """
         return read_indexes(groups, [each for at, each in self._latest.values() if at >= number])
 
     def expects_more(self, number: int, since: int) -> bool:

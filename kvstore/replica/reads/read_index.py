@@ -4,14 +4,12 @@
  replica  at time s ── request ──▶ leader: ReadIndex ── index ──▶ applied ≥ index: fresh as of s
 ```
 
-The leader confirms its leadership after the request arrives, so every entry that was committed
-before time s is at or below the returned index. Once the replica has applied that index, its
-staleness is at most the time elapsed since s. The replica measures this time on its own clock,
-so the bound holds even if clocks disagree or messages are slow.
+Once the replica has applied that index, its staleness is at most the time since s, on its own clock
+(docs/internals/protocols.md, invariant R7).
 
-A replica sends requests only while reads need them. A request also helps session reads that are
-waiting for the replica to reach some index, because ReadIndex makes the leader announce its
-commit index.
+A replica sends requests only while reads need them, when its state has reached half of a read's
+maximum age. A request also helps session reads that are waiting for the replica to reach some
+index, because ReadIndex makes the leader announce its commit index.
 """
 
 from __future__ import annotations
@@ -73,6 +71,8 @@ class FreshnessTracker:
         """Records the read index that the leader returned for request `number`; None if it failed.
 
         Returns False if the request is unknown or was superseded.
+
+        Enforces invariant R7 of docs/internals/protocols.md.
         """
         requested_s = self._pending.get(number)
         if requested_s is None:

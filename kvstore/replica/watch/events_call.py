@@ -173,6 +173,8 @@ class EventsCall:
 
         Unless its events were truncated, the part states that it has all events up to revision
         `through` and log index `index`.
+
+        Enforces invariant C1 of docs/internals/protocols.md.
         """
         result = self.result_for(replica.group)
         if not result.is_truncated:

@@ -163,6 +163,7 @@ class PartitionFeed:
     def _deliver_filtered(
         self, entry: EntryEvents, waiters: PrefixIndex[EventsCall], ready: dict[EventsCall, None]
     ) -> None:
+        """Enforces invariant C1 of docs/internals/protocols.md."""
         group, filtered, keys = self._group, self._filtered, entry.events.keys
         wanted: dict[EventsCall, list[int]] = {}
         for position, revision in enumerate(entry.events.revisions):

@@ -89,7 +89,7 @@ class BatchReply:
     The future `done` completes when the last result has arrived. A result is dropped if the
     response is full, or if too many responses are waiting for clients to read them. The
     client then retries the request. A retried write gets its stored result
-    (docs/use/guarantees.md), and a retried read runs again.
+    (docs/internals/protocols.md), and a retried read runs again.
     """
 
     __slots__ = ("_available_bytes", "_missing", "_reservable_bytes", "_reserve", "done", "results")

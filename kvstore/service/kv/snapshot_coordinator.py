@@ -1,4 +1,4 @@
-"""Takes a cluster snapshot on behalf of a client, which may be far away (docs/use/transactions.md).
+"""Takes a cluster snapshot on behalf of a client, which may be far away.
 
 The node runs the steps with the client library, as the caller's user. So the leaders apply that
 user's permissions and limits, and the client reads the views as if it had opened them itself.

@@ -1,7 +1,7 @@
 """Serves `KV.Snapshot`: the steps by which a client takes a snapshot of the whole cluster.
 
-kv.proto describes each step, and docs/use/transactions.md says why the result shows a single point
-in time.
+kv.proto describes each step, and docs/internals/protocols.md says why the result shows a single
+point in time.
 """
 
 from __future__ import annotations
@@ -120,7 +120,10 @@ class SnapshotCalls:
 
     async def _open(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
         """Applies the multi-partition transactions that have committed, and then opens a
-        point-in-time view of each paused partition."""
+        point-in-time view of each paused partition.
+
+        Enforces invariant S2 of docs/internals/protocols.md.
+        """
         pause = (user, request.snapshot_id, request.ticket)
         snapshot = self._snapshots.require_paused(*pause)
         resolved_at = await self._resolver.resolve_committed(snapshot.replicas, snapshot.pause_s)
@@ -138,7 +141,10 @@ class SnapshotCalls:
         )
 
     async def _resume(self, user: str, request: pb.SnapshotRequest, left_s: float) -> None:
-        """Resumes writes, and confirms that no other leader can have written during the pause."""
+        """Resumes writes, and confirms that no other leader can have written during the pause.
+
+        Enforces invariant S3 of docs/internals/protocols.md.
+        """
         snapshot = self._snapshots.require_paused(user, request.snapshot_id, request.ticket)
         self._snapshots.resume(snapshot)
         groups = [replica.group for replica in snapshot.replicas]

@@ -92,7 +92,7 @@ class PeerHandshakes:
         self._cluster_id = cluster_id
         self._on_incarnation_mismatch = on_incarnation_mismatch
         self._map: ClusterMap | None = None
-        # Sent with every round, and cached until the map changes.
+        # Sent with every batch, and cached until the map changes.
         self._own: dict[ReplicaId, PeerHandshake] = {}
         self.version = 0
         """Increases whenever accepted streams must be checked again."""
@@ -211,7 +211,10 @@ class PeerHandshakes:
         self, sender: ReplicaId, handshake: PeerHandshake
     ) -> HandshakeRejection | None:
         """Permanently rejects a sender that was replaced, or whose data have another id
-        (incarnation) than the cluster map records. Returns None otherwise."""
+        (incarnation) than the cluster map records. Returns None otherwise.
+
+        Enforces invariant M3 of docs/internals/protocols.md.
+        """
         cluster_map = self._map
         if cluster_map is None:
             return None

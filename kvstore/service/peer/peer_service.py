@@ -1,4 +1,4 @@
-"""The peer service, which receives rounds (batches of Raft messages) from other nodes."""
+"""The peer service, which receives batches of Raft messages from other nodes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,12 @@ from kvstore.errors import InvalidArgument
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import Code
-from kvstore.net.wire.peer import PeerHandshake, decode_handshake, decode_round, matches_handshake
+from kvstore.net.wire.peer import (
+    PeerHandshake,
+    decode_handshake,
+    decode_peer_batch,
+    matches_handshake,
+)
 from kvstore.service.peer.handshake import PeerHandshakes
 from kvstore.service.rpc.handlers import PEER, CallRefused, Context, Methods, service_methods
 from kvstore.system.environment import GroupMessage
@@ -23,7 +28,7 @@ _REFUSED: Final = Code.FAILED_PRECONDITION
 
 
 class PeerService:
-    """Receives streams of Raft message batches (rounds) from other nodes. Calls `on_accepted` for
+    """Receives streams of Raft message batches from other nodes. Calls `on_accepted` for
     each peer whose handshake is accepted, `receive` for each batch, and `on_arriving` while a batch
     arrives in parts."""
 
@@ -60,7 +65,7 @@ class PeerService:
                 accepted = self._check_handshake(message, accepted)
                 version = self._handshakes.version
             try:
-                messages = decode_round(message)
+                messages = decode_peer_batch(message)
             except CodecError as problem:
                 raise InvalidArgument(str(problem)) from None
             self._receive(sender, messages)

@@ -26,7 +26,7 @@ from kvstore.net.http2.calls import ClientConnection, MessageStream
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.http2.traffic import count_packets
 from kvstore.net.status import Code
-from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_round
+from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_peer_batch
 from kvstore.security.tls import TlsCredentials
 from kvstore.service.peer.peer_service import REFUSED_PERMANENTLY, ROUNDS
 from kvstore.service.peer.send_queue import SendQueue
@@ -199,7 +199,7 @@ class PeerStream:
         handshake = self._handshake_for(self._to)
         if handshake is not self._handshake:
             self._handshake = handshake
-            self._header = encode_round(self._me, self._to, handshake, ()).SerializeToString()
+            self._header = encode_peer_batch(self._me, self._to, handshake, ()).SerializeToString()
         stream.write(self._header + encode_messages(messages).SerializeToString())
 
     def _log_reachability(self, reason: str | None) -> None:

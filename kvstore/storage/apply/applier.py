@@ -1,4 +1,4 @@
-"""Applies the committed entries of all groups as one engine write. One such batch is a *round*.
+"""Applies the committed entries of all groups as one *batch*, with one engine write.
 
 Apply depends only on the log and the state, so every replica reaches the same bytes. Data,
 sessions, the applied index and the group's configuration are written in one batch. After a crash
@@ -6,7 +6,7 @@ they are therefore consistent, and replay resumes after the applied index.
 
 Puts and deletes are by far the most frequent operations, and many keys may expire at once. These
 take a fast path that needs only the header of the replaced record (simple_writes.py). A partition
-with any other operation in the round takes the general path (changes.py).
+with any other operation in the batch takes the general path (changes.py).
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from kvstore.storage.state.intents import must_refuse_for_intent
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import encode_position
 
-RoundWork = Sequence[tuple[PartitionState, Sequence[Entry]]]
+BatchWork = Sequence[tuple[PartitionState, Sequence[Entry]]]
 """The committed entries to apply, in order, by partition. Each partition appears at most once."""
 
-ROUND_READ_S: Final = 5 * PAGE_S_MAX
-"""A round that must not wait for the disk applies no further entry after reading for this long."""
-ROUND_WORK_BYTES = 8 << 20
-"""Once a round's commands have done this much work, the round applies no further entry. Even a
+BATCH_READ_S: Final = 5 * PAGE_S_MAX
+"""A batch that must not wait for the disk applies no further entry after reading for this long."""
+BATCH_WORK_BYTES = 8 << 20
+"""Once a batch's commands have done this much work, the batch applies no further entry. Even a
 small command can reach the limit: it may rewrite large values, check ranges, or resolve intents."""
 
 _NORMAL: Final = EntryKind.NORMAL
@@ -91,9 +91,9 @@ class _PartitionBatch:
                 self.engine_keys.append(keys)
 
 
-def apply_round(
+def apply_batch(
     engine: Engine,
-    work: RoundWork,
+    work: BatchWork,
     headers: HeaderCache | None = None,
     *,
     avoids_disk: bool = False,
@@ -101,8 +101,8 @@ def apply_round(
     """Applies the entries in `work` with one engine write, and returns the result of each entry, by
     partition.
 
-    Once ROUND_WORK_BYTES is reached, the remaining entries are not applied and have no results.
-    With `avoids_disk`, the same holds for ROUND_READ_S, and NotCached is raised if entries need
+    Once BATCH_WORK_BYTES is reached, the remaining entries are not applied and have no results.
+    With `avoids_disk`, the same holds for BATCH_READ_S, and NotCached is raised if entries need
     records from a slow disk, unless their partition `is_prefetched`.
 
     Results are encoded as in codec/results.py. An empty command, a membership change or the entry
@@ -119,7 +119,7 @@ def apply_round(
     try:
         cold = _load_headers(engine, parts, headers, avoids_disk=avoids_disk)
         if not cold:
-            until_s = engine.read_s + ROUND_READ_S if avoids_disk else inf
+            until_s = engine.read_s + BATCH_READ_S if avoids_disk else inf
             return _apply(engine, parts, headers, until_s)
     except BaseException:
         headers.clear()
@@ -138,7 +138,7 @@ def _apply(
     changed: list[bytes] = []
     work_bytes = 0
     for part in parts:
-        if work_bytes >= ROUND_WORK_BYTES or (results and engine.read_s >= until_s):
+        if work_bytes >= BATCH_WORK_BYTES or (results and engine.read_s >= until_s):
             break
         state = part.state
         history: HistoryChanges | None = None
@@ -151,7 +151,7 @@ def _apply(
             state.expiries.refresh(state.clock_ms, state.applied_index)
             history = HistoryChanges(state.history, batch)
             path = PartitionChanges(state, history)
-        results.append(_apply_entries(part, path, history, ROUND_WORK_BYTES - work_bytes, until_s))
+        results.append(_apply_entries(part, path, history, BATCH_WORK_BYTES - work_bytes, until_s))
         if len(results[-1]) < len(part.entries):
             part.entries = part.entries[: len(results[-1])]
         changed += path.write(batch)
@@ -181,13 +181,13 @@ def latest_configuration(entries: Sequence[Entry]) -> bytes | None:
     return configuration
 
 
-def _plan(work: RoundWork) -> list[_PartitionBatch]:
+def _plan(work: BatchWork) -> list[_PartitionBatch]:
     """Decodes the commands in `work`, and checks that their log indexes are consecutive.
 
     Also chooses whether each partition is applied on the fast path or the general path.
     """
     if len({state.group for state, _ in work}) != len(work):
-        raise InvariantViolation("a partition appears twice in one round")
+        raise InvariantViolation("a partition appears twice in one batch")
     parts: list[_PartitionBatch] = []
     for state, entries in work:
         expected = state.applied_index

@@ -128,7 +128,7 @@ class PartitionChanges:
         self._has_expired = False
         """Whether the current command began by removing expired keys."""
         self._new_expiry_ms = NEVER_MS
-        """The earliest expiry time that this round has set. The expiry index lacks it so far."""
+        """The earliest expiry time that this batch has set. The expiry index lacks it so far."""
         self._budget = 0
         self._is_prepared = False
         """Whether a prepare has already checked the current operations and locked their keys."""
@@ -286,7 +286,10 @@ class PartitionChanges:
 
     def _is_locked(self, kind: int, key: bytes) -> bool:
         """Whether a prepared transaction's lock (intent) on `key` blocks an operation of this
-        `kind`."""
+        `kind`.
+
+        Enforces invariant T4 of docs/internals/protocols.md.
+        """
         if kind == OperationKind.GET:
             return self._intents.writer(key) is not None
         return kind in _WRITES_ONE and key in self._intents
@@ -331,7 +334,10 @@ class PartitionChanges:
                 self._expire(key, expiry_ms)
 
     def _expire(self, key: bytes, expiry_ms: int) -> None:
-        """Removes the expired `key`, unless its TTL has changed or a transaction has locked it."""
+        """Removes the expired `key`, unless its TTL has changed or a transaction has locked it.
+
+        Enforces invariant X2 of docs/internals/protocols.md.
+        """
         record = self._record(key)
         if (
             record is not None
@@ -372,6 +378,7 @@ class PartitionChanges:
     def _check_preconditions(
         self, change: Mutation, fence: Fence | None, old: Record | None
     ) -> ChangeResult | None:
+        """Enforces invariant F1 of docs/internals/protocols.md."""
         if fence is not None:
             seen = self._highest_token(fence.lock)
             if seen > fence.token:

@@ -93,7 +93,7 @@ class HeaderCache:
     def __init__(self, bytes_max: int = HEADER_CACHE_BYTES_DEFAULT) -> None:
         self._half_bytes_max = bytes_max // 2
         self.young: dict[bytes, PackedHeader] = {}
-        """The newer half of the cache. A round uses it directly, between `load` and `trim`."""
+        """The newer half of the cache. A batch uses it directly, between `load` and `trim`."""
         self._young_bytes = 0
         self._keys_per_read = RECORDS_PER_READ
         self._old: dict[bytes, PackedHeader] = {}

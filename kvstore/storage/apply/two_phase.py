@@ -200,6 +200,8 @@ class TwoPhaseApplier:
         A stored lease, even an expired one, makes the `ticket` unnecessary: the first renewal has
         passed this check, and a later abort would have replaced the lease. So a long commit does
         not become stale when the partition forgets the aborts of other transactions.
+
+        Enforces invariant T1 of docs/internals/protocols.md.
         """
         txn_status = self._txn_statuses.get(txn_id)
         if txn_status is None:
@@ -242,6 +244,8 @@ class TwoPhaseApplier:
         Applies the prepared writes if the transaction committed. A transaction may be prepared
         more than once. If the commit refers to a different prepare than the one stored here,
         the writes are discarded.
+
+        Enforces invariant T2 of docs/internals/protocols.md.
         """
         step = decode_resolve(argument)
         intent = self._intents.first_of(step.id)

@@ -36,7 +36,7 @@ from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 RECORDS_MAX = 4096
 """The limit on records per read. Not Final, because the simulation changes it."""
 LATEST_BYTES_MAX: Final = 64 << 10
-"""The last round's events are cached up to this size, since watchers will read them next."""
+"""The last batch's events are cached up to this size, since watchers will read them next."""
 POINTS_MAX: Final = 256
 """The limit on trim points, the recorded positions at which a history can be trimmed. Leaders trim
 long before this limit is reached."""

@@ -262,7 +262,10 @@ class Intents(StagedTable[Intent]):
         super().__init__(engine, group, generation, Keyspace.INTENTS, _IntentCodec())
 
     def __contains__(self, key: object) -> bool:
-        """Whether a prepared transaction has locked `key`, individually or as part of a range."""
+        """Whether a prepared transaction has locked `key`, individually or as part of a range.
+
+        Enforces invariant T4 of docs/internals/protocols.md.
+        """
         if key in self._writers or key in self._readers:
             return True
         return isinstance(key, bytes) and key in self.ranges
@@ -497,6 +500,8 @@ class TxnStatuses(StagedTable[TxnStatus]):
 
         If the transaction was aborted, raises `floor` to `index`. Transactions that began
         before `floor` cannot commit, so the abort stays in effect without its status.
+
+        Enforces invariant T3 of docs/internals/protocols.md.
         """
         txn_status = self.get(name)
         if txn_status is None or not txn_status.is_decided or txn_status.index != index:

@@ -72,14 +72,14 @@ class SessionTable:
         self._recent_min = sessions_max // 64
         self._recent_max = min(sessions_max, unpacked_max)
         self._recent_limit = self._recent_min
-        """Between rounds, all but this many sessions are packed to save memory. Unpacking costs
+        """Between batches, all but this many sessions are packed to save memory. Unpacking costs
         CPU time, so the limit rises when clients return, and falls when new ones come."""
         self._packed = PackedSessions()
         """The other sessions. All of them were written before those in `_recent`."""
         self._pending_puts: dict[tuple[bytes, int], bytes] = {}
-        """This round's records that are not in the engine yet, by client and sequence number."""
+        """This batch's records that are not in the engine yet, by client and sequence number."""
         self._pending_deletes: list[tuple[bytes, int]] = []
-        """The stored records that this round deletes."""
+        """The stored records that this batch deletes."""
         self._undo: dict[bytes, Session | None] = {}
         self._undo_forgotten = self.forgotten_through = forgotten_through
         self._load(keyspace_end(group, generation, Keyspace.SESSIONS))
@@ -92,7 +92,7 @@ class SessionTable:
         """The largest number of results in any session. Scans all sessions, so only for checks."""
         return max([self._packed.results_max, *[len(each.kept) for each in self._recent.values()]])
 
-    # --- a round
+    # --- a batch
 
     def commit(self) -> None:
         """Keeps the provisional results after the engine write has succeeded."""
@@ -122,6 +122,8 @@ class SessionTable:
 
         The lookup must not change any state. Nothing is written to disk for a command that is
         not applied, so a replica that restarts would lose such a change.
+
+        Enforces invariants E1 and E2 of docs/internals/protocols.md.
         """
         session = self._recent.get(request_id.client) or self._packed.get(request_id.client)
         if session is None:

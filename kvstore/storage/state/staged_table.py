@@ -46,7 +46,7 @@ class StagedTable(Generic[T]):
         self._prefix = keyspace_prefix(group, generation, keyspace)
         self._rows: dict[bytes, T] = {}
         self._before: dict[bytes, T | None] = {}
-        """The previous value of each row that was set in this round."""
+        """The previous value of each row that was set in this batch."""
         try:
             for key, value in _stored(
                 engine, self._prefix, keyspace_end(group, generation, keyspace)

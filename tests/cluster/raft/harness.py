@@ -375,22 +375,22 @@ class Cluster:
             return
         self.checker.on_read(self._contexts)
         if self._contexts % 2:
-            self._confirm_read_round(member)
+            self._confirm_check(member)
         self._pump(member)
         self.checker.on_read_submitted(member, self._contexts)
 
-    def _confirm_read_round(self, member: Member) -> None:
-        """Confirms a read round by direct requests instead of heartbeats, as a host does."""
+    def _confirm_check(self, member: Member) -> None:
+        """Confirms a read check by direct requests instead of heartbeats, as a host does."""
         raft = member.raft
         assert raft is not None
-        read_round = raft.begin_read_round()
-        if not read_round:
+        check_number = raft.begin_leadership_check()
+        if not check_number:
             return
         term, incarnation = raft.term, member.incarnation
 
         def take(peer: ReplicaId) -> None:
             if member.incarnation == incarnation and member.raft is not None:
-                member.raft.on_confirmed(peer, term, read_round)
+                member.raft.on_confirmed(peer, term, check_number)
                 self._pump(member)
 
         def ask(peer: Member, commit: Index) -> None:

@@ -215,11 +215,11 @@ class Solo:
         *,
         term: int,
         commit: int = 0,
-        read_round: int = 0,
+        check_number: int = 0,
         fall_quiet: bool = False,
         sender: ReplicaId = TWO,
     ) -> HeartbeatRequest:
-        return HeartbeatRequest(sender, ME, Term(term), Index(commit), read_round, fall_quiet)
+        return HeartbeatRequest(sender, ME, Term(term), Index(commit), check_number, fall_quiet)
 
     def accepts(self, index: int, sender: ReplicaId = TWO) -> AppendResponse:
         return AppendResponse(sender, ME, self.raft.term, True, Index(index))
@@ -229,11 +229,11 @@ class Solo:
             sender, ME, self.raft.term, False, Index(index), Index(hint[0]), Term(hint[1])
         )
 
-    def heartbeat_reply(self, sender: ReplicaId = TWO, read_round: int = 0) -> HeartbeatResponse:
+    def heartbeat_reply(self, sender: ReplicaId = TWO, check_number: int = 0) -> HeartbeatResponse:
         """Builds a heartbeat response with the lease promise that this replica would give."""
         lease = self.config.lease
         protection_us = 0 if lease is None else lease.protection_us(self.config.election_ticks_min)
-        return HeartbeatResponse(sender, ME, self.raft.term, read_round, protection_us)
+        return HeartbeatResponse(sender, ME, self.raft.term, check_number, protection_us)
 
     def lead(self, *, caught_up: Iterable[ReplicaId] = ()) -> list[Message]:
         """Wins an election, lets the `caught_up` peers acknowledge the whole log, and returns the

@@ -41,16 +41,16 @@ def leader(size: int = 3, *, learners: tuple[int, ...] = ()) -> Solo:
     return solo
 
 
-def next_heartbeat_round(solo: Solo) -> int:
-    """Ticks until the next heartbeats are sent, and returns their read round."""
+def next_heartbeat_check(solo: Solo) -> int:
+    """Ticks until the next heartbeats are sent, and returns their read check."""
     (heartbeat, *_) = only(HeartbeatRequest, solo.tick(2))
-    return heartbeat.read_round
+    return heartbeat.check_number
 
 
 def leased(size: int = 3, **kwargs: tuple[int, ...]) -> Solo:
     """Returns a leader whose lease has just started."""
     solo = leader(size, **kwargs)
-    number = next_heartbeat_round(solo)
+    number = next_heartbeat_check(solo)
     for peer in (TWO, THREE):
         solo.step(solo.heartbeat_reply(peer, number))
     return solo
@@ -96,7 +96,7 @@ def test_a_leader_with_a_lease_serves_a_read_at_once_at_the_commit_index() -> No
 def test_a_lease_begins_when_its_heartbeats_were_handed_out() -> None:
     """Not when the responses arrived: a voter's promise may have started right after the send."""
     solo = leader()
-    number = next_heartbeat_round(solo)
+    number = next_heartbeat_check(solo)
     begun = solo.now_us
     solo.now_us = begun + LEASE_US - 1
     solo.step(solo.heartbeat_reply(TWO, number))
@@ -105,9 +105,9 @@ def test_a_lease_begins_when_its_heartbeats_were_handed_out() -> None:
     assert not reads_at_once(solo)
 
 
-def test_a_lease_needs_responses_of_a_majority_to_the_same_round() -> None:
+def test_a_lease_needs_responses_of_a_majority_to_the_same_check() -> None:
     solo = leader(5)
-    number = next_heartbeat_round(solo)
+    number = next_heartbeat_check(solo)
     solo.step(solo.heartbeat_reply(TWO, number))
     assert not reads_at_once(solo)
     solo.step(solo.heartbeat_reply(TWO, number))
@@ -117,11 +117,11 @@ def test_a_lease_needs_responses_of_a_majority_to_the_same_round() -> None:
     assert reads_at_once(solo)
 
 
-def test_a_late_response_renews_the_lease_only_from_the_start_of_its_round() -> None:
+def test_a_late_response_renews_the_lease_only_from_the_start_of_its_check() -> None:
     solo = leader()
-    first = next_heartbeat_round(solo)
+    first = next_heartbeat_check(solo)
     begun = solo.now_us
-    next_heartbeat_round(solo)
+    next_heartbeat_check(solo)
     solo.now_us = begun + LEASE_US - 1
     solo.step(solo.heartbeat_reply(TWO, first))
     assert reads_at_once(solo)
@@ -129,9 +129,9 @@ def test_a_late_response_renews_the_lease_only_from_the_start_of_its_round() -> 
     assert not reads_at_once(solo)
 
 
-def test_responses_without_a_read_round_do_not_renew_the_lease() -> None:
+def test_responses_without_a_check_do_not_renew_the_lease() -> None:
     solo = leader()
-    next_heartbeat_round(solo)
+    next_heartbeat_check(solo)
     solo.step(
         solo.heartbeat_reply(TWO),
         solo.heartbeat_reply(THREE),
@@ -144,19 +144,19 @@ def test_responses_without_a_read_round_do_not_renew_the_lease() -> None:
 def test_every_heartbeat_renews_the_lease() -> None:
     solo = leased()
     for _ in range(20):
-        solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
+        solo.step(solo.heartbeat_reply(TWO, next_heartbeat_check(solo)))
         assert reads_at_once(solo)
 
 
-def test_a_read_without_a_lease_is_confirmed_by_a_round() -> None:
+def test_a_read_without_a_lease_is_confirmed_by_a_check() -> None:
     solo = leader()
     since = len(solo.bundles)
     solo.raft.read_index(1, solo.now_us)
     (heartbeat, *_) = only(HeartbeatRequest, solo.settle())
-    solo.step(solo.heartbeat_reply(TWO, heartbeat.read_round))
+    solo.step(solo.heartbeat_reply(TWO, heartbeat.check_number))
     states = [read for bundle in solo.bundles[since:] for read in bundle.read_states]
     assert states == [ReadState(1, solo.raft.commit)]
-    assert reads_at_once(solo), "and its round renews the lease"
+    assert reads_at_once(solo), "and its check renews the lease"
 
 
 def test_there_is_no_lease_after_a_pause() -> None:
@@ -171,7 +171,7 @@ def test_there_is_no_lease_before_the_first_commit_of_the_term() -> None:
     """Only then does a leader know what its predecessors committed."""
     solo = Solo(terms=[1, 1], commit=1, applied=1, config=CONFIG)
     solo.lead()
-    solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
+    solo.step(solo.heartbeat_reply(TWO, next_heartbeat_check(solo)))
     assert not reads_at_once(solo)
     solo.step(solo.accepts(3))
     assert reads_at_once(solo)
@@ -181,7 +181,7 @@ def test_there_is_no_lease_during_a_leadership_transfer() -> None:
     solo = leased()
     solo.raft.transfer_leadership(THREE)  # THREE lacks an entry: no TimeoutNow is sent yet
     assert not reads_at_once(solo)
-    number = next_heartbeat_round(solo)
+    number = next_heartbeat_check(solo)
     solo.step(solo.heartbeat_reply(TWO, number))
     assert not reads_at_once(solo)
 
@@ -190,8 +190,8 @@ def test_the_lease_returns_if_a_transfer_is_aborted_before_timeout_now_is_sent()
     solo = leased()
     solo.raft.transfer_leadership(THREE)
     while solo.raft.status().transfer_to is not None:
-        solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
-    solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
+        solo.step(solo.heartbeat_reply(TWO, next_heartbeat_check(solo)))
+    solo.step(solo.heartbeat_reply(TWO, next_heartbeat_check(solo)))
     assert reads_at_once(solo)
 
 
@@ -203,10 +203,10 @@ def test_there_is_no_lease_for_the_rest_of_the_term_after_timeout_now() -> None:
     solo.settle()
     assert only(TimeoutNow, solo.step(solo.accepts(2)))
     while solo.raft.status().transfer_to is not None:
-        solo.step(solo.heartbeat_reply(THREE, next_heartbeat_round(solo)))
+        solo.step(solo.heartbeat_reply(THREE, next_heartbeat_check(solo)))
     for _ in range(3):
         solo.step(
-            solo.heartbeat_reply(TWO, next_heartbeat_round(solo)),
+            solo.heartbeat_reply(TWO, next_heartbeat_check(solo)),
             solo.heartbeat_reply(THREE, solo.raft.commit),
         )
         assert not reads_at_once(solo)
@@ -226,7 +226,7 @@ def test_lease_reads_keep_a_group_from_quiescing() -> None:
     for _ in range(5):
         assert reads_at_once(solo)
         solo.step(
-            solo.heartbeat_reply(TWO, next_heartbeat_round(solo)), solo.heartbeat_reply(THREE)
+            solo.heartbeat_reply(TWO, next_heartbeat_check(solo)), solo.heartbeat_reply(THREE)
         )
         assert not solo.raft.is_quiet
     solo.tick(2)
@@ -236,12 +236,12 @@ def test_lease_reads_keep_a_group_from_quiescing() -> None:
 def test_a_change_of_the_configuration_ends_the_lease() -> None:
     """The new voters have promised nothing yet."""
     solo = leased(learners=(4,))
-    number = next_heartbeat_round(solo)
+    number = next_heartbeat_check(solo)
     solo.step(solo.accepts(2), solo.accepts(1, FOUR))
     solo.raft.propose_membership(change((1, 2, 4), ()))
     solo.step(solo.heartbeat_reply(TWO, number), solo.heartbeat_reply(FOUR, number))
     assert not reads_at_once(solo)
-    number = next_heartbeat_round(solo)
+    number = next_heartbeat_check(solo)
     solo.step(solo.heartbeat_reply(TWO, number))
     assert reads_at_once(solo), "replicas 1 and 2 are a majority of the old and the new voters"
     solo.step(solo.heartbeat_reply(FOUR, number))
@@ -266,7 +266,7 @@ def test_there_is_no_lease_if_the_host_passes_no_time() -> None:
     solo.raft.tick(solo.now_us)
     solo.raft.tick(solo.now_us)
     bundle = solo.raft.ready()
-    assert {m.read_round for m in only(HeartbeatRequest, bundle.messages)} == {0}
+    assert {m.check_number for m in only(HeartbeatRequest, bundle.messages)} == {0}
     solo = leased()
     solo.raft.read_index(1)
     assert solo.take().read_states == ()
@@ -277,7 +277,7 @@ def test_without_leases_no_read_is_served_at_once() -> None:
     solo.lead(caught_up=(TWO, THREE))
     solo.raft.propose(b"x")
     solo.settle()
-    assert {m.read_round for m in only(HeartbeatRequest, solo.tick(2))} == {0}
+    assert {m.check_number for m in only(HeartbeatRequest, solo.tick(2))} == {0}
     assert not reads_at_once(solo)
 
 
@@ -286,17 +286,17 @@ def test_lease_reads_count_against_the_limit_on_waiting_reads() -> None:
     solo.lead(caught_up=(TWO, THREE))
     solo.raft.propose(b"x")
     solo.settle()
-    solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
+    solo.step(solo.heartbeat_reply(TWO, next_heartbeat_check(solo)))
     solo.raft.read_index(1, solo.now_us)
     solo.raft.read_index(2, solo.now_us)
     with pytest.raises(TooManyReads):
         solo.raft.read_index(3, solo.now_us)
 
 
-def test_the_number_of_unconfirmed_lease_rounds_is_bounded() -> None:
+def test_the_number_of_unconfirmed_lease_checks_is_bounded() -> None:
     lease = Lease(5000)
     for number in range(1, 1001):
-        lease.begin_round(number, number)
+        lease.begin_check(number, number)
     lease.confirm(1000)
     assert lease.is_valid(64 + 4999)
     assert not lease.is_valid(64 + 5000)
@@ -304,7 +304,7 @@ def test_the_number_of_unconfirmed_lease_rounds_is_bounded() -> None:
 
 def test_a_clock_that_goes_backwards_is_an_invariant_violation() -> None:
     lease = Lease(100)
-    lease.begin_round(1, 50)
+    lease.begin_check(1, 50)
     with pytest.raises(InvariantViolation, match="the clock went back from 50 to 49"):
         lease.is_valid(49)
     protection = LeasePromise(100, may_have_promised=False)
@@ -490,7 +490,7 @@ def test_two_of_three_restart_and_elect_nobody_while_the_third_has_a_lease() -> 
 @pytest.mark.parametrize("protection_us", [0, 119_999])
 def test_voters_whose_promise_is_too_short_give_no_lease(protection_us: int) -> None:
     solo = leader(3)
-    number = next_heartbeat_round(solo)
+    number = next_heartbeat_check(solo)
     for peer in (TWO, THREE):
         response = solo.heartbeat_reply(peer, number)
         response.protection_us = protection_us

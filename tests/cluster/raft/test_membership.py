@@ -613,7 +613,7 @@ def test_groups_of_every_size_change_to_every_other(size: int) -> None:
 def test_pending_reads_are_confirmed_by_the_remaining_voters_after_a_removal(
     voters: tuple[int, ...],
 ) -> None:
-    """They have already responded to the round, and would not do so again. Found by simulation."""
+    """They have already responded to the check, and would not do so again. Found by simulation."""
     solo = leader(configuration(4))
     solo.raft.read_index(1)
     solo.settle()

@@ -170,10 +170,10 @@ def test_a_woken_leader_quiesces_again_only_when_all_followers_have_responded() 
     assert solo.raft.is_quiet
 
 
-@pytest.mark.parametrize("read_round", [0, 3])
-def test_a_heartbeat_response_does_not_wake_a_quiet_leader(read_round: int) -> None:
+@pytest.mark.parametrize("check_number", [0, 3])
+def test_a_heartbeat_response_does_not_wake_a_quiet_leader(check_number: int) -> None:
     solo = quiet_leader()
-    assert solo.step(solo.heartbeat_reply(TWO, read_round)) == []
+    assert solo.step(solo.heartbeat_reply(TWO, check_number)) == []
     assert solo.raft.is_quiet
 
 

@@ -25,12 +25,12 @@ def served(solo: Solo, since: int) -> list[ReadState]:
     return [read for bundle in solo.bundles[since:] for read in bundle.read_states]
 
 
-def test_a_read_is_served_once_a_majority_confirmed_its_round() -> None:
+def test_a_read_is_served_once_a_majority_confirmed_its_check() -> None:
     solo = leader(5)
     since = len(solo.bundles)
     solo.raft.read_index(7)
     beats = only(HeartbeatRequest, solo.settle())
-    assert [(m.to, m.read_round) for m in beats] == [(2, 1), (3, 1), (4, 1), (5, 1)]
+    assert [(m.to, m.check_number) for m in beats] == [(2, 1), (3, 1), (4, 1), (5, 1)]
     solo.step(solo.heartbeat_reply(TWO, 1))
     assert served(solo, since) == []
     solo.step(solo.heartbeat_reply(TWO, 1))
@@ -53,7 +53,7 @@ def test_a_read_does_not_wait_for_an_entry_that_only_the_followers_have_persiste
     assert solo.take().read_states == (ReadState(7, solo.raft.applied),)
 
 
-def test_all_reads_that_wait_share_one_round() -> None:
+def test_all_reads_that_wait_share_one_check() -> None:
     solo = leader()
     since = len(solo.bundles)
     for context in range(100):
@@ -74,14 +74,14 @@ def test_no_read_is_served_before_the_first_commit_of_the_term() -> None:
     solo.step(solo.heartbeat_reply(TWO, 0), solo.heartbeat_reply(THREE, 0))
     assert served(solo, since) == []
     beats = only(HeartbeatRequest, solo.step(solo.accepts(3)))
-    assert [m.read_round for m in beats] == [1, 1]
+    assert [m.check_number for m in beats] == [1, 1]
     solo.step(solo.heartbeat_reply(TWO, 1))
     assert served(solo, since) == [ReadState(1, solo.raft.commit)]
     assert solo.raft.commit == 3
 
 
-def test_a_late_response_confirms_only_rounds_up_to_its_own() -> None:
-    """A pause lies between the rounds: the follower may have left for another leader since."""
+def test_a_late_response_confirms_only_checks_up_to_its_own() -> None:
+    """A pause lies between the checks: the follower may have left for another leader since."""
     solo = leader()
     since = len(solo.bundles)
     solo.raft.read_index(1)
@@ -96,7 +96,7 @@ def test_a_late_response_confirms_only_rounds_up_to_its_own() -> None:
     assert [read.context for read in served(solo, since)] == [1, 2]
 
 
-def test_a_later_round_confirms_all_before_it() -> None:
+def test_a_later_check_confirms_all_before_it() -> None:
     solo = leader()
     since = len(solo.bundles)
     for context in (1, 2, 3):
@@ -120,7 +120,7 @@ def test_a_reused_context_is_a_separate_read() -> None:
     assert len(served(solo, since)) == 2
 
 
-def test_a_read_sees_what_was_committed_when_its_round_began() -> None:
+def test_a_read_sees_what_was_committed_when_its_check_began() -> None:
     solo = leader()
     since = len(solo.bundles)
     index = solo.raft.propose(b"x")
@@ -134,18 +134,18 @@ def test_a_read_sees_what_was_committed_when_its_round_began() -> None:
     assert [(read.context, read.index) for read in served(solo, since)] == [(1, 1), (2, index)]
 
 
-def test_heartbeats_repeat_a_round_that_was_not_confirmed() -> None:
+def test_heartbeats_repeat_a_check_that_was_not_confirmed() -> None:
     solo = leader()
     solo.raft.read_index(1)
     solo.settle()
     beats = only(HeartbeatRequest, solo.tick(2))
-    assert [m.read_round for m in beats] == [1, 1]
+    assert [m.check_number for m in beats] == [1, 1]
     solo.step(solo.heartbeat_reply(TWO, 1))
     beats = only(HeartbeatRequest, solo.tick(2))
-    assert [m.read_round for m in beats] == [0, 0]
+    assert [m.check_number for m in beats] == [0, 0]
 
 
-def test_heartbeats_repeat_an_unconfirmed_round_even_while_appends_flow() -> None:
+def test_heartbeats_repeat_an_unconfirmed_check_even_while_appends_flow() -> None:
     solo = leader()
     solo.raft.read_index(1)
     solo.settle()
@@ -155,20 +155,20 @@ def test_heartbeats_repeat_an_unconfirmed_round_even_while_appends_flow() -> Non
         solo.settle()
         solo.step(solo.accepts(index, TWO), solo.accepts(index, THREE))
         beats += only(HeartbeatRequest, solo.tick())
-    assert {beat.read_round for beat in beats} == {1}
+    assert {beat.check_number for beat in beats} == {1}
     assert len(beats) == 2 * 3
 
 
-def test_a_follower_echoes_the_read_round_of_a_heartbeat() -> None:
+def test_a_follower_echoes_the_check_of_a_heartbeat() -> None:
     solo = Solo(term=4)
-    (response,) = only(HeartbeatResponse, solo.step(solo.heartbeat(term=4, read_round=9)))
-    assert response.read_round == 9
+    (response,) = only(HeartbeatResponse, solo.step(solo.heartbeat(term=4, check_number=9)))
+    assert response.check_number == 9
 
 
 def test_a_leader_of_an_older_term_is_not_confirmed() -> None:
     solo = Solo(term=4)
-    (response,) = only(HeartbeatResponse, solo.step(solo.heartbeat(term=3, read_round=9)))
-    assert (response.term, response.read_round) == (4, 0)
+    (response,) = only(HeartbeatResponse, solo.step(solo.heartbeat(term=3, check_number=9)))
+    assert (response.term, response.check_number) == (4, 0)
 
 
 def test_only_a_leader_accepts_reads() -> None:
@@ -252,13 +252,13 @@ def test_a_leader_that_was_replaced_serves_no_read() -> None:
     assert cluster.checker.reads_served == before
 
 
-# Read rounds that the host confirms with its own requests to the peers
+# Read checks that the host confirms with its own requests to the peers
 
 
-def test_a_round_that_the_host_confirms_needs_no_heartbeats() -> None:
+def test_a_check_that_the_host_confirms_needs_no_heartbeats() -> None:
     solo = leader(5)
     solo.raft.read_index(7)
-    assert (solo.raft.begin_read_round(), solo.raft.peers) == (1, (2, 3, 4, 5))
+    assert (solo.raft.begin_leadership_check(), solo.raft.peers) == (1, (2, 3, 4, 5))
     assert not solo.raft.has_ready
     solo.raft.on_confirmed(TWO, solo.raft.term, 1)
     assert solo.raft.take_read_states() == (), "one follower is not two"
@@ -267,68 +267,68 @@ def test_a_round_that_the_host_confirms_needs_no_heartbeats() -> None:
     solo.raft.on_confirmed(THREE, solo.raft.term, 1)
     assert solo.raft.take_read_states() == (ReadState(7, solo.raft.commit),)
     assert not solo.raft.has_ready
-    assert solo.raft.begin_read_round() == 0, "no read waits"
+    assert solo.raft.begin_leadership_check() == 0, "no read waits"
 
 
 def test_a_confirmation_of_another_term_or_from_a_non_member_is_ignored() -> None:
     solo = leader()
     solo.raft.read_index(1)
-    read_round = solo.raft.begin_read_round()
+    check_number = solo.raft.begin_leadership_check()
     term = solo.raft.term
-    solo.raft.on_confirmed(TWO, Term(term - 1), read_round)
-    solo.raft.on_confirmed(TWO, Term(term + 1), read_round)
-    solo.raft.on_confirmed(FOUR, term, read_round)
+    solo.raft.on_confirmed(TWO, Term(term - 1), check_number)
+    solo.raft.on_confirmed(TWO, Term(term + 1), check_number)
+    solo.raft.on_confirmed(FOUR, term, check_number)
     assert solo.raft.take_read_states() == ()
-    solo.raft.on_confirmed(TWO, term, read_round)
+    solo.raft.on_confirmed(TWO, term, check_number)
     assert len(solo.raft.take_read_states()) == 1
 
 
-def test_a_late_confirmation_covers_only_rounds_up_to_its_own() -> None:
+def test_a_late_confirmation_covers_only_checks_up_to_its_own() -> None:
     solo = leader()
-    rounds = []
+    checks = []
     for context in (1, 2):
         solo.raft.read_index(context)
-        rounds.append(solo.raft.begin_read_round())
-    solo.raft.on_confirmed(TWO, solo.raft.term, rounds[0])
+        checks.append(solo.raft.begin_leadership_check())
+    solo.raft.on_confirmed(TWO, solo.raft.term, checks[0])
     assert [read.context for read in solo.raft.take_read_states()] == [1]
-    solo.raft.on_confirmed(THREE, solo.raft.term, rounds[1])
+    solo.raft.on_confirmed(THREE, solo.raft.term, checks[1])
     assert [read.context for read in solo.raft.take_read_states()] == [2]
 
 
-def test_the_next_heartbeat_retries_a_round_that_the_host_did_not_confirm() -> None:
+def test_the_next_heartbeat_retries_a_check_that_the_host_did_not_confirm() -> None:
     solo = leader()
     since = len(solo.bundles)
     solo.raft.read_index(7)
-    read_round = solo.raft.begin_read_round()
+    check_number = solo.raft.begin_leadership_check()
     beats = only(HeartbeatRequest, solo.tick(solo.config.heartbeat_ticks))
-    assert [(m.to, m.read_round) for m in beats] == [(2, read_round), (3, read_round)]
-    solo.step(solo.heartbeat_reply(THREE, read_round))
+    assert [(m.to, m.check_number) for m in beats] == [(2, check_number), (3, check_number)]
+    solo.step(solo.heartbeat_reply(THREE, check_number))
     assert served(solo, since) == [ReadState(7, solo.raft.commit)]
 
 
-def test_the_host_cannot_begin_a_read_round_before_the_first_commit_of_the_term() -> None:
+def test_the_host_cannot_begin_a_check_before_the_first_commit_of_the_term() -> None:
     solo = Solo(terms=[1, 1], commit=1, applied=1)
     solo.lead()
     since = len(solo.bundles)
     solo.raft.read_index(1)
-    assert solo.raft.begin_read_round() == 0
+    assert solo.raft.begin_leadership_check() == 0
     beats = only(HeartbeatRequest, solo.step(solo.accepts(3)))
-    assert [m.read_round for m in beats] == [1, 1]
+    assert [m.check_number for m in beats] == [1, 1]
     solo.step(solo.heartbeat_reply(TWO, 1))
     assert served(solo, since) == [ReadState(1, solo.raft.commit)]
 
 
-def test_a_single_voter_needs_no_read_round() -> None:
+def test_a_single_voter_needs_no_check() -> None:
     solo = Solo(1)
     solo.lead()
     solo.raft.read_index(1)
-    assert solo.raft.begin_read_round() == 0
+    assert solo.raft.begin_leadership_check() == 0
     assert solo.raft.take_read_states() == (ReadState(1, solo.raft.commit),)
 
 
-def test_a_non_leader_has_no_read_round() -> None:
+def test_a_non_leader_has_no_check() -> None:
     solo = Solo()
-    assert (solo.raft.begin_read_round(), solo.raft.take_read_states()) == (0, ())
+    assert (solo.raft.begin_leadership_check(), solo.raft.take_read_states()) == (0, ())
     solo.raft.on_confirmed(TWO, Term(1), 1)
 
 

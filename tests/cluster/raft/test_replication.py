@@ -367,13 +367,13 @@ def test_heartbeats_continue_while_a_peer_is_sent_no_appends() -> None:
 
 
 def test_heartbeats_continue_while_a_peer_acknowledges_no_appends() -> None:
-    """Its disk hangs or is full. It may still respond to other requests, such as read rounds."""
+    """Its disk hangs or is full. It may still respond to other requests, such as read checks."""
     solo = steady()
     intervals = 10
     beats: list[HeartbeatRequest] = []
     for _ in range(intervals * solo.config.heartbeat_ticks):
         solo.raft.read_index(1)
-        solo.raft.on_confirmed(THREE, solo.raft.term, solo.raft.begin_read_round())
+        solo.raft.on_confirmed(THREE, solo.raft.term, solo.raft.begin_leadership_check())
         beats += replicated(solo, TWO)
     assert len([beat for beat in beats if beat.to == THREE]) >= intervals - 1
 

@@ -1,4 +1,4 @@
-"""State left over from an earlier term, transfer, round or write does not affect the next one."""
+"""State left over from an earlier term, transfer, check or write does not affect the next one."""
 
 from __future__ import annotations
 

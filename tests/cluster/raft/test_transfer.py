@@ -48,7 +48,7 @@ def test_a_transfer_blocks_proposals_but_not_reads() -> None:
     assert solo.raft.last_index == last
     solo.raft.read_index(1)
     sent = solo.settle()
-    assert [m.read_round for m in only(HeartbeatRequest, sent)] == [1, 1], "not from a lease"
+    assert [m.check_number for m in only(HeartbeatRequest, sent)] == [1, 1], "not from a lease"
     assert all(not bundle.read_states for bundle in solo.bundles)
 
 

@@ -41,7 +41,12 @@ from kvstore.codec.peer.host_messages import (
     TracedEntry,
 )
 from kvstore.generated.cluster.v1 import peer_pb2
-from kvstore.net.wire.peer import PeerHandshake, decode_handshake, decode_round, encode_round
+from kvstore.net.wire.peer import (
+    PeerHandshake,
+    decode_handshake,
+    decode_peer_batch,
+    encode_peer_batch,
+)
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
@@ -180,9 +185,9 @@ def _is_rare(message: GroupMessage) -> bool:
 def test_a_round_survives_encoding_with_the_common_messages_first(
     messages: list[GroupMessage],
 ) -> None:
-    sent = encode_round(ME, PEER, HANDSHAKE, messages).SerializeToString()
+    sent = encode_peer_batch(ME, PEER, HANDSHAKE, messages).SerializeToString()
     received = peer_pb2.Round.FromString(sent)
-    assert decode_round(received) == sorted(messages, key=_is_rare)
+    assert decode_peer_batch(received) == sorted(messages, key=_is_rare)
     assert decode_handshake(received) == HANDSHAKE
 
 
@@ -190,22 +195,24 @@ def test_a_round_survives_encoding_with_the_common_messages_first(
 def test_a_partial_row_in_a_leadership_request_or_response_is_refused(
     kind: type[LeadershipRequest | LeadershipResponse],
 ) -> None:
-    received = encode_round(ME, PEER, HANDSHAKE, [(META_GROUP, kind(ME, PEER, [1, 2, 3, 4, 5]))])
+    received = encode_peer_batch(
+        ME, PEER, HANDSHAKE, [(META_GROUP, kind(ME, PEER, [1, 2, 3, 4, 5]))]
+    )
     with pytest.raises(CodecError, match="4 numbers each, not 5 in all"):
-        decode_round(received)
+        decode_peer_batch(received)
 
 
 def test_a_message_of_an_unknown_kind_is_refused() -> None:
     unknown = peer_pb2.Round(messages=[peer_pb2.Message(group_id=1)])
     with pytest.raises(CodecError, match="kind 0"):
-        decode_round(unknown)
+        decode_peer_batch(unknown)
 
 
 @pytest.mark.parametrize("kind", [0, int(peer_pb2.MESSAGE_KIND_VOTE_REQUEST), 99])
 def test_an_uncommon_kind_among_the_common_messages_is_refused(kind: int) -> None:
     common = peer_pb2.CommonMessages(numbers=[kind, 1, 1, 0, 0, 0, 0])
     with pytest.raises(CodecError, match=f"kind {kind} is not one of the common ones"):
-        decode_round(peer_pb2.Round(common=common))
+        decode_peer_batch(peer_pb2.Round(common=common))
 
 
 ENTRY = Entry(Index(6), Term(3), EntryKind.NORMAL, b"e")
@@ -223,36 +230,36 @@ BEAT = HeartbeatRequest(ME, PEER, Term(3), Index(4), 9, True)
     ],
 )
 def test_columns_of_mismatched_lengths_are_refused(column: str, sentence: str) -> None:
-    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), APPEND), (GroupId(2), BEAT)])
+    received = encode_peer_batch(ME, PEER, HANDSHAKE, [(GroupId(1), APPEND), (GroupId(2), BEAT)])
     values = getattr(received.common, column)
     values.append(values[-1])
     with pytest.raises(CodecError, match=sentence):
-        decode_round(received)
+        decode_peer_batch(received)
 
 
 def test_missing_and_surplus_entries_are_refused() -> None:
-    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), APPEND)])
+    received = encode_peer_batch(ME, PEER, HANDSHAKE, [(GroupId(1), APPEND)])
     received.common.numbers[6] = 2
     with pytest.raises(CodecError, match="an append has 2 entries; 1 are left"):
-        decode_round(received)
+        decode_peer_batch(received)
     received.common.numbers[6] = 0
     with pytest.raises(CodecError, match="1 entries belong to no message"):
-        decode_round(received)
+        decode_peer_batch(received)
 
 
 @pytest.mark.parametrize("column", ["entry_terms", "entry_kinds"])
 def test_terms_and_kinds_without_an_entry_are_refused(column: str) -> None:
-    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(2), BEAT)])
+    received = encode_peer_batch(ME, PEER, HANDSHAKE, [(GroupId(2), BEAT)])
     getattr(received.common, column).append(1)
     with pytest.raises(CodecError, match="0 entries have"):
-        decode_round(received)
+        decode_peer_batch(received)
 
 
 def test_an_entry_of_an_unknown_kind_is_refused() -> None:
-    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), APPEND)])
+    received = encode_peer_batch(ME, PEER, HANDSHAKE, [(GroupId(1), APPEND)])
     received.common.entry_kinds[0] = 77
     with pytest.raises(CodecError, match="entry kind 77 is not known here"):
-        decode_round(received)
+        decode_peer_batch(received)
 
 
 def test_messages_without_member_epochs_are_encoded_as_in_f8b6424() -> None:
@@ -264,7 +271,7 @@ def test_messages_without_member_epochs_are_encoded_as_in_f8b6424() -> None:
         (META_GROUP, LeadershipRequest(ME, PEER, [1, 3, 9, 5])),
     ]
     handshake = PeerHandshake("cluster", 5, 7, "10.0.0.1:7001")
-    assert encode_round(ME, PEER, handshake, messages).SerializeToString().hex() == (
+    assert encode_peer_batch(ME, PEER, handshake, messages).SerializeToString().hex() == (
         "080110021a07636c7573746572220a08021001180320042802220910129a0104010309052a21090500000000"
         "0000001107000000000000001a0d31302e302e302e313a3730303132190a0e03010305020401050203040901"
         "001201031a0100220165"
@@ -273,10 +280,10 @@ def test_messages_without_member_epochs_are_encoded_as_in_f8b6424() -> None:
 
 def test_traced_entries_use_a_field_that_nodes_of_f8b6424_ignore() -> None:
     traced = TracedEntry(ME, PEER, Index(7), Term(3), bytes(range(24)))
-    sent = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), traced), (GroupId(1), BEAT)])
+    sent = encode_peer_batch(ME, PEER, HANDSHAKE, [(GroupId(1), traced), (GroupId(1), BEAT)])
     assert not sent.messages, "older nodes refuse unknown message kinds"
     received = peer_pb2.Round.FromString(sent.SerializeToString())
-    assert decode_round(received) == [(GroupId(1), BEAT), (GroupId(1), traced)]
+    assert decode_peer_batch(received) == [(GroupId(1), BEAT), (GroupId(1), traced)]
 
 
 def test_probes_use_a_field_that_nodes_of_54ac6a3_ignore() -> None:
@@ -284,20 +291,20 @@ def test_probes_use_a_field_that_nodes_of_54ac6a3_ignore() -> None:
     probe = LinkProbe(ME, PEER, 9, 1.5, 0.25, 10, 20, True, figures, 2000, True)
     probe.cpu, probe.has_backlog = CpuFigures(0.025, 0.0), True
     probe.paused_groups, probe.unfit_reason = (GroupId(3),), "its disk is slow"
-    sent = encode_round(ME, PEER, HANDSHAKE, [(META_GROUP, probe)])
+    sent = encode_peer_batch(ME, PEER, HANDSHAKE, [(META_GROUP, probe)])
     assert not sent.messages, "older nodes refuse unknown message kinds"
     assert sent.ByteSize() > 2000
     assert sent.probes[0].figures == [3, 300, 0, 1]
     received = peer_pb2.Round.FromString(sent.SerializeToString())
-    assert decode_round(received) == [(META_GROUP, probe)]
+    assert decode_peer_batch(received) == [(META_GROUP, probe)]
 
 
 @pytest.mark.parametrize("fields", [{"figures": [3, 300]}, {"echo_s": float("nan")}])
 def test_a_malformed_probe_is_refused(fields: dict[str, object]) -> None:
-    sent = encode_round(ME, PEER, HANDSHAKE, [])
+    sent = encode_peer_batch(ME, PEER, HANDSHAKE, [])
     sent.probes.add(**fields)
     with pytest.raises(CodecError, match="a probe"):
-        decode_round(sent)
+        decode_peer_batch(sent)
 
 
 MOVED = AppendResponse(member_of(ME, 7), PEER, Term(3), True, Index(5))
@@ -305,16 +312,16 @@ MOVED = AppendResponse(member_of(ME, 7), PEER, Term(3), True, Index(5))
 
 @pytest.mark.parametrize("member_epochs", [[0, 1], [1, 7, 0], [0, 7, 0, 1]])
 def test_member_epochs_that_belong_to_no_message_are_refused(member_epochs: list[int]) -> None:
-    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), MOVED)])
+    received = encode_peer_batch(ME, PEER, HANDSHAKE, [(GroupId(1), MOVED)])
     del received.common.stays[:]
     received.common.stays.extend(member_epochs)
     with pytest.raises(CodecError, match="do not fit 1 messages"):
-        decode_round(received)
+        decode_peer_batch(received)
 
 
 def test_a_message_with_only_one_member_epoch_is_refused() -> None:
     vote = VoteResponse(member_of(ME, 7), PEER, Term(3), granted=True)
-    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), vote)])
+    received = encode_peer_batch(ME, PEER, HANDSHAKE, [(GroupId(1), vote)])
     del received.messages[0].stays[1:]
     with pytest.raises(CodecError, match="not two"):
-        decode_round(received)
+        decode_peer_batch(received)

@@ -63,8 +63,8 @@ def test_one_partition_that_skips_a_shared_leadership_check_is_found(monkeypatch
         begin(checks, replica)
         for request in checks._unsent.values():
             if request.numbers[ROW_LENGTH::ROW_LENGTH] == [replica.group]:
-                _group, term, read_round, _commit = request.numbers[ROW_LENGTH:]
-                replica.core.on_confirmed(request.to, term, read_round)
+                _group, term, check_number, _commit = request.numbers[ROW_LENGTH:]
+                replica.core.on_confirmed(request.to, term, check_number)
 
     def shares_checks(run):
         return has_three_replicas(run) and all(

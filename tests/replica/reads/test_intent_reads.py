@@ -169,7 +169,7 @@ def test_an_earlier_resolve_does_not_confirm_the_leadership_after_a_status_check
     late, tap.should_drop = tap.messages_of(AppendResponse), lambda _message: False
     replace_leader(world)
     world.report_txn_status(b"T", committed=False)
-    reads = world.host.intent_reads
+    reads = world.host.parts.intent_reads
     intent = world.status_requests[b"U"]
     reads.resume(world.replica, intent, reads.take_waiting(GROUP, intent.step.id), resolved_at)
     for message in late:

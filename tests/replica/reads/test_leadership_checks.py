@@ -74,7 +74,7 @@ def test_a_heartbeat_retries_a_lost_leadership_check(
     reads = [world.get(key) for key in KEYS]
     world.tick(2 * RAFT.heartbeat_ticks)
     assert statuses(reads) == {SectionStatus.OK}
-    assert any(isinstance(each, HeartbeatRequest) and each.read_round for each in wire.messages)
+    assert any(isinstance(each, HeartbeatRequest) and each.check_number for each in wire.messages)
 
 
 def test_one_of_two_peers_is_enough_to_confirm_leadership(world: World, wire: NetworkTap) -> None:

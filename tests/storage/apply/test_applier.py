@@ -22,7 +22,7 @@ from kvstore.codec.scan import Scan
 from kvstore.errors import CorruptionError, InvariantViolation, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.applier import apply_batch
 from kvstore.storage.apply.header_cache import RECORDS_PER_READ, HeaderCache
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.rocks_engine import RocksEngine
@@ -137,14 +137,14 @@ def test_a_command_without_operations_has_no_results(engine: Engine) -> None:
     assert (state.applied_index, state.revision) == (1, 0)
 
 
-def test_a_round_without_work_does_nothing(engine: Engine) -> None:
+def test_a_batch_without_work_does_nothing(engine: Engine) -> None:
     state = PartitionState(engine, GROUP)
     assert apply_commands(engine, []) == []
     assert apply_commands(engine, [(state, [])]) == [[]]
     assert (state.applied_index, state.revision) == (0, 0)
 
 
-def test_partitions_of_a_round_do_not_touch_each_other(engine: Engine) -> None:
+def test_partitions_of_a_batch_do_not_touch_each_other(engine: Engine) -> None:
     states = [PartitionState(engine, group) for group in GROUPS]
     apply(states[0], engine, [put(A), put(A)])
     results = apply_commands(
@@ -212,7 +212,7 @@ def test_a_command_that_does_not_decode_is_a_broken_invariant(engine: Engine, da
     assert everything(engine) == before
 
 
-def test_a_partition_may_appear_only_once_in_a_round(engine: Engine) -> None:
+def test_a_partition_may_appear_only_once_in_a_batch(engine: Engine) -> None:
     state = PartitionState(engine, GROUP)
     with pytest.raises(InvariantViolation, match="appears twice"):
         apply_commands(engine, [(state, [(1, b"")]), (state, [(1, b"")])])
@@ -248,7 +248,7 @@ class CountingEngine(MemoryEngine):
         super().write(batch)
 
 
-def test_a_round_reads_each_key_once_and_writes_one_batch() -> None:
+def test_a_batch_reads_each_key_once_and_writes_one_batch() -> None:
     engine = CountingEngine()
     states = [PartitionState(engine, group) for group in GROUPS]
     engine.reads.clear()
@@ -367,7 +367,7 @@ unused_groups = map(GroupId, count(1000))
 
 @settings(max_examples=60)
 @given(log=logs, one=st.lists(st.integers(1, 3), min_size=1, max_size=3))
-def test_the_state_does_not_depend_on_engine_header_cache_or_round_boundaries(
+def test_the_state_does_not_depend_on_engine_header_cache_or_batch_boundaries(
     rocks: RocksEngine, log: Log, one: list[int]
 ) -> None:
     expected = summary(apply_log(MemoryEngine(), log, [1]))
@@ -416,7 +416,7 @@ def test_the_term_and_the_members_of_the_group_are_kept_with_the_applied_index(
         for n, each in enumerate(members)
     ]
     first, last = log_entries([(1, command([put(A)])), (4, command([put(A)]))], term=5)
-    [results] = apply_round(engine, [(state, [first, *changes, last])])
+    [results] = apply_batch(engine, [(state, [first, *changes, last])])
     assert [bool(result) for result in results] == [True, False, False, True]
     found = load_position(engine, GROUP)
     assert (found.applied_index, found.term, found.configuration) == (4, 5, members[1])
@@ -430,7 +430,7 @@ def test_membership_and_applied_index_are_written_in_one_batch() -> None:
     state = PartitionState(engine, GROUP)
     members = Configuration(frozenset({ReplicaId(1)}))
     change = Entry(Index(1), Term(1), EntryKind.MEMBERSHIP, encode_configuration(members))
-    apply_round(engine, [(state, [change])])
+    apply_batch(engine, [(state, [change])])
     found = load_position(engine.after_crash(), GROUP)
     assert (found.applied_index, found.configuration) == (0, None)
 
@@ -441,6 +441,6 @@ def test_a_scrub_mark_changes_only_the_applied_position() -> None:
     apply(state, engine, [put(b"a", b"1")])
     before, revision = records(state), state.revision
     mark = Entry(Index(2), Term(3), EntryKind.NORMAL, encode_mark(at_full_speed=True))
-    assert apply_round(engine, [(state, [mark])]) == [[b""]]
+    assert apply_batch(engine, [(state, [mark])]) == [[b""]]
     assert records(state) == before
     assert (state.applied_index, state.revision, state.term) == (2, revision, 3)

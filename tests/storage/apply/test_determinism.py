@@ -186,7 +186,7 @@ def history_pages(state: PartitionState) -> list[HistoryPage]:
     st.lists(commands() | commands() | commands() | retention_entries(), max_size=25),
     st.randoms(use_true_random=False),
 )
-def test_apply_is_deterministic_across_round_splits_restarts_and_rejected_writes(
+def test_apply_is_deterministic_across_batch_splits_restarts_and_rejected_writes(
     log: list[bytes], random: Random
 ) -> None:
     plain, engine = MemoryEngine(), RejectingEngine()

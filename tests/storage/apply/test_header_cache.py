@@ -70,7 +70,7 @@ def test_load_finds_cached_headers_and_returns_the_misses() -> None:
     }
 
 
-def test_load_keeps_a_header_that_was_updated_in_this_round() -> None:
+def test_load_keeps_a_header_that_was_updated_in_this_batch() -> None:
     cache = HeaderCache(bytes_max=0)
     remember(cache, {b"a": pack_header(3, 1, 0, 50)})
     cache.load([b"a"])

@@ -139,7 +139,7 @@ def test_a_partition_locks_a_limited_number_of_ranges(
     assert partition.check(partition.read, name=U).status is StepStatus.FULL
 
 
-def test_many_checks_over_keys_that_the_round_has_deleted_read_them_once(
+def test_many_checks_over_keys_that_the_batch_has_deleted_read_them_once(
     partition: RangePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = [b"s/%d" % number for number in range(100)]

@@ -217,7 +217,7 @@ def test_the_history_s_head_and_byte_count_survive_a_restart(
     assert again.bytes > 0
 
 
-def test_a_round_that_fails_leaves_no_trace() -> None:
+def test_a_batch_that_fails_leaves_no_trace() -> None:
     class Full(MemoryEngine):
         def write(self, batch: WriteBatch) -> None:
             raise ResourceExhausted("no room")

@@ -80,7 +80,7 @@ def test_a_retried_command_gets_the_original_result(restarts: bool) -> None:
     assert partition.state.revision == 2
 
 
-def test_a_command_that_comes_twice_in_one_round_is_applied_once() -> None:
+def test_a_command_that_comes_twice_in_one_batch_is_applied_once() -> None:
     partition = Partition()
     data = encode_command(bytes([OperationKind.PUT]), [KEY], [b"v"], request_id(1, 1))
     [results] = apply_commands(partition.engine, [(partition.state, [(1, data), (2, data)])])
@@ -192,7 +192,7 @@ class BrieflyFullEngine(MemoryEngine):
         super().write(batch)
 
 
-def test_a_round_that_the_engine_rejected_leaves_the_sessions_unchanged() -> None:
+def test_a_batch_that_the_engine_rejected_leaves_the_sessions_unchanged() -> None:
     engine = BrieflyFullEngine()
     partition, twin = Partition(engine, FEW), Partition(sessions_max=FEW)
     for number in (1, 2, 3):
@@ -228,7 +228,7 @@ def _fingerprint_of(log: list[bytes], cuts: list[int]) -> tuple[int, int, int]:
 
 
 @given(st.randoms(use_true_random=False), st.lists(st.integers(0, 60), max_size=8))
-def test_stored_sessions_do_not_depend_on_round_boundaries(random: Random, cuts: list[int]) -> None:
+def test_stored_sessions_do_not_depend_on_batch_boundaries(random: Random, cuts: list[int]) -> None:
     log: list[bytes] = []
     for index in range(60):
         sequence = 1 + index // 4 + random.randrange(3)

@@ -1,6 +1,6 @@
 """The network between simulated machines: what arrives, when, and how often.
 
-There are two kinds of traffic. Message batches (*rounds*) between peers may be lost, duplicated,
+There are two kinds of traffic. Message batches between peers may be lost, duplicated,
 delayed and reordered, because the transport interface promises nothing. *Streams* carry the calls
 of clients. Their data arrives at most once, is delayed by packet loss, and waits for a cut to heal.
 A stream breaks if its data stays undelivered for too long.
@@ -90,7 +90,7 @@ class LinkState:
     """The extra delay that a fault causes."""
     changed_ns: int = 0
     """When a fault last changed the link."""
-    rounds: int = 0
+    batches: int = 0
     """How many peer message batches were sent on the link."""
     sent_bytes: int = 0
     """The size of all messages and parts of messages that have left on the link."""
@@ -275,13 +275,13 @@ class SimulatedNetwork:
 
     # Traffic
 
-    def send_round(self, source: str, target: str, deliver: Deliver) -> str:
+    def send_batch(self, source: str, target: str, deliver: Deliver) -> str:
         """Sends a batch of messages from one node to another. The batch may be lost.
 
         Returns a label for the trace, such as "lost", or "" for a normal delivery.
         """
         state = self.link(source, target)
-        state.rounds += 1
+        state.batches += 1
         if state.cuts:
             return "cut"
         random, conditions = self._random, self.conditions

@@ -1,4 +1,4 @@
-"""The links between simulated nodes: message batches (rounds) on streams that can break."""
+"""The links between simulated nodes: message batches on streams that can break."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from xxhash import xxh3_64_intdigest
 
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.net.status import CallFailed
-from kvstore.net.wire.peer import PeerHandshake, encode_round
+from kvstore.net.wire.peer import PeerHandshake, encode_peer_batch
 from kvstore.proof.simulation.runtime.network import SimulatedNetwork
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
@@ -195,7 +195,7 @@ class SimulatedLinks:
         self, to: ReplicaId, stream: int, target: str, data: bytes, count: int, digest: int
     ) -> None:
         """Hands a batch of `count` messages that has left its socket to the network."""
-        delivery = self._network.send_round(
+        delivery = self._network.send_batch(
             self._machine, target, lambda: self._on_batch_arrived(to, stream, target, data)
         )
         self._loop.kernel.record("send", self._machine, target, count, digest, delivery)
@@ -215,7 +215,7 @@ class SimulatedLinks:
             cached = self._empty_batches.get(to)
             if cached is not None and (cached[0] is introduction or cached[0] == introduction):
                 return cached[1:]
-        data = encode_round(self._me, to, introduction, messages).SerializeToString()
+        data = encode_peer_batch(self._me, to, introduction, messages).SerializeToString()
         digest = xxh3_64_intdigest(data)
         if not messages:
             self._empty_batches[to] = (introduction, data, digest)
@@ -230,16 +230,16 @@ class SimulatedLinks:
         server = self._directory.server_on(target)
         if server is None:
             if len(self._addresses.get(to, ())) > 1:
-                self._network.send_round(
+                self._network.send_batch(
                     target, self._machine, lambda: self._on_stream_failed(to, stream)
                 )
             return
 
         def receive() -> None:
             self._loop.kernel.record("receive", target, self._machine, stream, len(data))
-            refusal = server.receive_round((self._machine, stream), ROUNDS.path, data)
+            refusal = server.receive_batch((self._machine, stream), ROUNDS.path, data)
             if refusal is not None:
-                self._network.send_round(
+                self._network.send_batch(
                     target, self._machine, lambda: self._on_stream_failed(to, stream, refusal)
                 )
 

@@ -106,7 +106,7 @@ class SimulatedCallContext:
 class PeerStreamContext(SimulatedCallContext):
     """The call context of a peer's stream. Passes each message batch to the handler.
 
-    Batches (rounds) are the simulation's most frequent event, so they are delivered through
+    Batches are the simulation's most frequent event, so they are delivered through
     a plain callback, without an asyncio task. The handler's coroutine is resumed only when
     the stream ends.
     """
@@ -129,16 +129,16 @@ class PeerStreamContext(SimulatedCallContext):
 
     def put(self, data: bytes) -> None:
         """Passes an incoming message batch to the handler."""
-        if data is not self._data:  # most rounds are empty, and are the same bytes object
+        if data is not self._data:  # most batches are empty, and are the same bytes object
             self._data, self._message = data, self._decode(data)
         if self._on_batch is not None:
             try:
                 self._on_batch(self._message)
             except Exception as problem:  # `for_each_message` raises it
                 self._problem = problem
-                self.end_rounds()
+                self.end_batches()
 
-    def end_rounds(self) -> None:
+    def end_batches(self) -> None:
         """Ends the stream and lets the handler finish."""
         self._on_batch = None
         self._resume_handler()
@@ -224,7 +224,7 @@ class SimulatedServer:
             task.cancel()
         for context in self._streams.values():
             if isinstance(context, PeerStreamContext):
-                context.end_rounds()
+                context.end_batches()
 
     def attach(self, on_end: Callable[[], None]) -> None:
         """Registers a new connection. `on_end` is called when the process ends."""
@@ -308,7 +308,7 @@ class SimulatedServer:
             else:
                 respond(handler.encode(response))
 
-    def receive_round(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
+    def receive_batch(self, key: StreamKey, method: str, data: bytes) -> CallFailed | None:
         """Delivers a message batch on a new or existing stream. Returns the refusal, if any.
 
         Must be called on this server's loop.

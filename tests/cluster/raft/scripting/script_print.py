@@ -71,11 +71,11 @@ def _body(message: Message) -> str:
             hint = f"{message.hint_index}@{message.hint_term}"
             return f" lacks {message.index}, could match {hint}"
         case HeartbeatRequest():
-            asked = f", read round {message.read_round}" if message.read_round else ""
+            asked = f", read check {message.check_number}" if message.check_number else ""
             quiet = ", fall quiet" if message.quiesce else ""
             return f" commit {message.commit}{asked}{quiet}"
         case HeartbeatResponse():
-            return f" read round {message.read_round}" if message.read_round else ""
+            return f" read check {message.check_number}" if message.check_number else ""
         case SnapshotRequest():
             return f" of {snapshot_word(message.snapshot)}"
         case TimeoutNow():

@@ -1,4 +1,4 @@
-"""ReadIndexQueue against a list: which reads wait for which round, and when they are served."""
+"""ReadIndexQueue against a list: which reads wait for which check, and when they are served."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ COUNT_MAX = 6
 
 @dataclass
 class Read:
-    """One read; without a round it waits for the next."""
+    """One read; without a check it waits for the next."""
 
     context: int
-    round: int = 0
+    check: int = 0
     index: int = 0
 
 
 class ReadsTwin(RuleBasedStateMachine):
-    """The reads of one leader in one term, whose followers confirm rounds in any order."""
+    """The reads of one leader in one term, whose followers confirm checks in any order."""
 
     def __init__(self) -> None:
         super().__init__()
         self.reads = ReadIndexQueue(COUNT_MAX)
         self.twin: list[Read] = []
         self.confirmed: list[ReadState] = []
-        self.round = 0
+        self.latest_check = 0
         self.commit = 0
 
     @rule(context=st.integers(0, 3))
@@ -57,19 +57,19 @@ class ReadsTwin(RuleBasedStateMachine):
             self.confirmed.append(ReadState(context, Index(self.commit)))
 
     @rule()
-    def next_round(self) -> None:
-        """Starts a round without reads. Its responses confirm the earlier rounds."""
-        self.round += 1
-        assert self.reads.next_round() == self.round
+    def next_check(self) -> None:
+        """Starts a check without reads. Its responses confirm the earlier checks."""
+        self.latest_check += 1
+        assert self.reads.next_check() == self.latest_check
 
-    @precondition(lambda self: any(not read.round for read in self.twin))
+    @precondition(lambda self: any(not read.check for read in self.twin))
     @rule()
-    def begin_round(self) -> None:
-        self.reads.begin_round(Index(self.commit))
-        self.round += 1
+    def begin_check(self) -> None:
+        self.reads.begin_check(Index(self.commit))
+        self.latest_check += 1
         for read in self.twin:
-            if not read.round:
-                read.round, read.index = self.round, self.commit
+            if not read.check:
+                read.check, read.index = self.latest_check, self.commit
 
     @rule(count=st.integers(1, 3))
     def commit_more(self, count: int) -> None:
@@ -77,9 +77,9 @@ class ReadsTwin(RuleBasedStateMachine):
 
     @rule(back=st.integers(0, 3))
     def confirm(self, back: int) -> None:
-        """A majority has confirmed a round that was begun, the last or an older one."""
-        confirmed = max(self.round - back, 0)
-        served = [read for read in self.twin if 0 < read.round <= confirmed]
+        """A majority has confirmed a check that was begun, the last or an older one."""
+        confirmed = max(self.latest_check - back, 0)
+        served = [read for read in self.twin if 0 < read.check <= confirmed]
         self.twin = [read for read in self.twin if read not in served]
         self.confirmed += [ReadState(read.context, Index(read.index)) for read in served]
         self.reads.confirm(confirmed)
@@ -92,10 +92,10 @@ class ReadsTwin(RuleBasedStateMachine):
 
     @invariant()
     def matches_the_model(self) -> None:
-        unconfirmed = [read for read in self.twin if read.round]
+        unconfirmed = [read for read in self.twin if read.check]
         assert len(self.reads) == len(self.twin) <= COUNT_MAX
-        assert self.reads.round == self.round
-        assert self.reads.open_round == (self.round if unconfirmed else 0)
+        assert self.reads.latest_check == self.latest_check
+        assert self.reads.open_check == (self.latest_check if unconfirmed else 0)
 
 
 ReadsTwin.TestCase.settings = STATEFUL_RUNS

@@ -26,7 +26,7 @@ class World:
 
     def send_rounds(self, count: int = MANY) -> None:
         for number in range(count):
-            self.network.send_round(A, B, lambda number=number: self.arrived.append(number))  # type: ignore[misc]
+            self.network.send_batch(A, B, lambda number=number: self.arrived.append(number))  # type: ignore[misc]
             self.run_for(0.0001)
 
     def send_on_stream(self, number: int) -> None:
@@ -77,9 +77,9 @@ def test_a_cut_link_carries_nothing_one_way_until_every_cut_is_healed() -> None:
     world.network.cut(A, B)
     world.network.cut(A, B)
     world.network.heal(A, B)
-    assert world.network.send_round(A, B, lambda: None) == "cut"
+    assert world.network.send_batch(A, B, lambda: None) == "cut"
     back: list[int] = []
-    world.network.send_round(B, A, lambda: back.append(1))
+    world.network.send_batch(B, A, lambda: back.append(1))
     world.network.heal(A, B)
     world.send_rounds(1)
     world.run_for(1.0)

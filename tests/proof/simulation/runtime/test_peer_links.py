@@ -24,7 +24,7 @@ class World:
         kernel = SimpleNamespace(record=lambda *_fields: None)
         loop = SimpleNamespace(time=lambda: self.now_s, kernel=kernel, is_dead=False)
         route = SimpleNamespace(is_plain=True, count=lambda _size: None)
-        network = SimpleNamespace(send_round=self._send_round, route=lambda _machines: route)
+        network = SimpleNamespace(send_batch=self._send_batch, route=lambda _machines: route)
         self.links = SimulatedLinks(
             loop=cast("Any", loop),
             network=cast("Any", network),
@@ -38,7 +38,7 @@ class World:
             random=Random(1),
         )
 
-    def _send_round(self, _source: str, target: str, _deliver: object) -> str:
+    def _send_batch(self, _source: str, target: str, _deliver: object) -> str:
         self.sent_to.append(target)
         return "cut" if target == "cut" else ""
 
