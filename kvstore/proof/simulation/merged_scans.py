@@ -53,4 +53,4 @@ class MergedScanChecker:
 def _history_of(node: SimulatedNode) -> tuple[str, int] | None:
     """Returns what nodes share if their log indexes can be compared."""
     cluster_map = node.host.meta.map if node.is_up else None
-    return cluster_map and (cluster_map.cluster_id, cluster_map.recovery_index)
+    return None if cluster_map is None else (cluster_map.cluster_id, cluster_map.recovery_index)

@@ -15,6 +15,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.status import CallFailed
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
+from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 
 _SCANS_PER_RUN: Final = 60
 
@@ -32,18 +33,18 @@ class Lister(SimulatedMachine):
         settings = config.any_settings
         may_hold_all = config.nodes <= settings.replicas + 1
         if may_hold_all and not (settings.lease_reads or config.has_auth or config.slow_reads):
-            self.new_process().spawn(self._send_scans())
+            process = self.new_process()
+            process.spawn(self._send_scans(process))
 
-    async def _send_scans(self) -> None:
+    async def _send_scans(self, process: ProcessLoop) -> None:
         cluster, random = self._cluster, self.kernel.random("lister")
-        async with asyncio.TaskGroup() as scans:
-            for _ in range(_SCANS_PER_RUN):
-                await asyncio.sleep(
-                    random.uniform(0, 2 * cluster.config.fault_phase_s) / _SCANS_PER_RUN
-                )
-                if cluster.up_nodes:
-                    node = random.choice(cluster.up_nodes)
-                    scans.create_task(self._scan(node.settings.advertised_address))
+        for _ in range(_SCANS_PER_RUN):
+            await asyncio.sleep(
+                random.uniform(0, 2 * cluster.config.fault_phase_s) / _SCANS_PER_RUN
+            )
+            if cluster.up_nodes:
+                node = random.choice(cluster.up_nodes)
+                process.spawn(self._scan(node.settings.advertised_address))
 
     async def _scan(self, address: str) -> None:
         request = kv_pb2.BatchRequest(
