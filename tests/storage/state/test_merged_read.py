@@ -66,6 +66,15 @@ def test_runs_of_deleted_keys_hide_no_key(engine, partitions, reverse):
         assert page.keys == kept[: limit or None]
 
 
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("crowded", range(PARTITIONS))
+def test_a_partition_with_more_than_its_share_leaves_no_gap(engine, crowded, reverse):
+    keys = sorted(numbered(200), reverse=reverse)
+    states = filled(engine, numbered(200) | dict.fromkeys(keys[:100], crowded))
+    page = read_merged(engine, states, Scan(b"", None, 40, 1 << 20, reverse=reverse))
+    assert page.keys == keys[:40]
+
+
 @pytest.mark.parametrize("limit", [0, 2 * MERGED_KEYS_MAX])
 def test_too_many_keys_are_declined(engine, limit):
     states = filled(engine, numbered(MERGED_KEYS_MAX + 1))
