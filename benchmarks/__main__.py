@@ -17,6 +17,7 @@ BENCHMARKS: Final = {
     "etcd": ("etcd.run", "kvstore and etcd on the same machine"),
     "fairness": ("fairness", "the effect of greedy clients on others"),
     "faults": ("faults.run", "kvstore and etcd with a bad node, a blocked route or thin links"),
+    "framing": ("framing", "the CPU time of one call with grpcio, and with our own framing"),
     "history": ("client.history", "`kvstore history` and `get --at` on a day of increments"),
     "http": ("http_gateway", "the HTTP gateway beside that of etcd, and its CPU time"),
     "large": ("large.run", "rates, memory, a join, a restart and scans with many keys"),
