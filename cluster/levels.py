@@ -69,8 +69,8 @@ EVEN_LEADERS: Final = 8
 """From this level on, the weights of the nodes have no say in who leads. The meta leader of an
 older release would move the leaders back."""
 MERGED_SCANS: Final = 8
-"""From this level on, a node may ask its peers for reports (cluster/read_indexes.py), and so serve
-a scan of all partitions."""
+"""From this level on, a node may ask its peers for reports (cluster/raft/read_indexes.py), and so
+serve a scan of all partitions."""
 LEVEL: Final = MERGED_SCANS
 """The highest level that this release supports."""
 

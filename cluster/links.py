@@ -59,6 +59,8 @@ class LinkFigures:
     is_cut: bool = False
 
 
+_NEARBY_S: Final = 0.003
+"""Busy nodes on one network measure round trips that differ by up to this much."""
 _FAULTLESS: Final = LinkFigures()
 
 
@@ -320,6 +322,13 @@ class LinkMeter:
         """The round trip to the most distant peer, as far as it has been measured yet."""
         shortest = [min(link.round_trips, default=0.0) for link in self._links.values()]
         return max(shortest, default=0.0)
+
+    def is_distant(self, peer: ReplicaId) -> bool:
+        """Returns whether the round trip to `peer` is much longer than that to the nearest peer."""
+        trips_s = {
+            at: min(each.round_trips) for at, each in self._links.items() if each.round_trips
+        }
+        return trips_s.get(peer, 0.0) > 1.5 * min(trips_s.values(), default=0.0) + _NEARBY_S
 
     @property
     def live_probes(self) -> dict[ReplicaId, LinkProbe]:

@@ -37,13 +37,13 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
+from kvstore.cluster.raft.read_indexes import Allegiance
 from kvstore.cluster.raft.ready import HardState, ReadState, Ready, Role
 from kvstore.cluster.raft.role.leader import Leader
 from kvstore.cluster.raft.role.transitions import Roles
 from kvstore.cluster.raft.state import ReplicaState
 from kvstore.cluster.raft.status import RaftStatus, status_of
 from kvstore.cluster.raft.storage import LogStorage
-from kvstore.cluster.read_indexes import Allegiance
 
 
 class Raft:

@@ -82,7 +82,7 @@ class ClientMetrics:
         self.durations[call].observe(took_s)
         if isinstance(response, kv_pb2.BatchResponse):
             for status in response.statuses:
-                if status != kv_pb2.SECTION_STATUS_OK:
+                if status not in (kv_pb2.SECTION_STATUS_OK, kv_pb2.SECTION_STATUS_ASK_LEADERS):
                     name = kv_pb2.SectionStatus.Name(status)
                     self.refusals[name.removeprefix(_STATUS).lower(),] += 1
 
@@ -103,6 +103,7 @@ class _MeasuredChannel(ChannelAdapter):
         name = method.name
         if isinstance(request, kv_pb2.BatchRequest) and request.kinds:
             name = kv_pb2.SectionKind.Name(request.kinds[0]).removeprefix(_SECTION).lower()
+            name = name.removesuffix("_merged")
         began_s = time.perf_counter()
         return self._measured(name, began_s, self._channel.call(method, request, timeout_s))
 

@@ -45,6 +45,8 @@ class Fallback(IntEnum):
     """A transaction across partitions has prepared a write in the range."""
     TOO_LARGE = 8
     """The range has too many keys or bytes, counting those that have expired or were deleted."""
+    DISTANT_LEADER = 9
+    """This node would wait for a distant leader, but each leader needs only its nearest peer."""
 
 
 class MergedPage(NamedTuple):

@@ -101,7 +101,7 @@ class HostParts:
         )
         self.scrubber: Final = Scrubber(shared, scrub)
         self.merged_scans: Final = MergedScans(
-            shared, random, self.applies.catch_up_all, self.gate, self.scrubber
+            shared, random, self.applies.catch_up_all, self.gate, self.scrubber.has_undecided
         )
         self.sender: Final = SnapshotSender(shared, random)
         self.receiver: Final = SnapshotReceiver(shared)

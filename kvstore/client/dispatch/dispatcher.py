@@ -28,7 +28,6 @@ from kvstore.client.dispatch.deadlines import (
 from kvstore.client.dispatch.known_indexes import KnownIndexes
 from kvstore.client.dispatch.lane import RETRY_MARGIN_S, SLOW_S, Lane, Queue, Schedule
 from kvstore.client.dispatch.last_results import releasing_write
-from kvstore.client.dispatch.merged_scans import MergeOffers
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue, QueueState
 from kvstore.client.dispatch.read_sections import (
     AHEAD_VARIANTS,
@@ -124,7 +123,6 @@ class Dispatcher:
         self.indexes = KnownIndexes(self.routing, self.refresher, self.loop)
         self.delays = self.connections.delays
         self.tickets = Tickets(self.routing, self.connections, random)
-        self.merge_offers = MergeOffers(random)
         self._awaiting_index: set[WriteQueue] = set()
         self.sent_write: tuple[bytes, int] | None = None
         """The arguments of `WriteSession.resume`, if the client's first write is such a retry."""

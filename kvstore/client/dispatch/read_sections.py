@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Final
 from kvstore.client.consistency import Consistency, Receipt, Seen, Stale
 from kvstore.client.dispatch.sections import Section, complete_futures
 from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_list
+from kvstore.codec.merged_page import decode_merged_page
 from kvstore.codec.read_level import U64_MAX, encode_level_read, split_bound, with_bound
 from kvstore.codec.scan import Scan, decode_page, encode_scan
 from kvstore.errors import InvalidArgument
@@ -163,6 +164,18 @@ class IndexScans(ScanSection):
     Unlike other reads, they do not advance the client's session. Later session reads
     therefore need not be as recent as these scans.
     """
+
+
+class MergedScanSection(ScanSection):
+    """A scan of all partitions at one node (client/scan/merged.py). Its caller gets a `MergedPage`,
+    or else the bytes of the node's refusal."""
+
+    wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_MERGED
+
+    def complete(self, result: bytes) -> Section | None:
+        """Completes the caller's future with the page in `result`."""
+        complete_futures(self.futures, [decode_merged_page(result)], self.receipt)
+        return None
 
 
 class SessionScans(ScanSection):

@@ -40,8 +40,7 @@ from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.hedging import HEDGE_S_MAX, Hedging
 from kvstore.client.dispatch.lane import BatchRpc, CallSections, Lane, Queue, ResponseHandler
-from kvstore.client.dispatch.merged_scans import MergedScanSection
-from kvstore.client.dispatch.read_sections import IndexScans, StaleReads
+from kvstore.client.dispatch.read_sections import IndexScans, MergedScanSection, StaleReads
 from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection, complete_futures
 from kvstore.client.dispatch.write_queue import WriteQueue
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error

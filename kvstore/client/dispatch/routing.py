@@ -15,7 +15,7 @@ from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.levels import MERGED_SCANS
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.codec.limits import Limits
-from kvstore.codec.merged_page import MERGED_PARTITIONS_MAX
+from kvstore.codec.merged_page import MERGED_PARTITIONS_MAX, Fallback
 from kvstore.errors import ClusterReplaced, InvariantViolation
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.native import new_rlock, release_if_held
@@ -37,6 +37,41 @@ REPLACED_S: Final = 3.0
 
 A single such response proves nothing: an address may have been reused.
 """
+_REFUSAL_DEBT: Final = 32
+_DEBT_ALLOWED: Final = 2 * _REFUSAL_DEBT
+_DEBT_MAX: Final = 4096
+"""Also the debt for a refusal that only an operator can end."""
+_LASTING_REFUSAL: Final = bytes((Fallback.LEASES,))
+
+
+class MergedScanRoute:
+    """Decides which listings go to a single node as a merged scan, and to which node.
+
+    If the node refuses, the client asks the leaders, and has lost a round trip. So each refusal
+    incurs a debt, which each listing pays off by one, and no listing is merged while the debt is
+    high. Refusals then add at most one round trip to 32 listings.
+
+    The scans go to the leader of each partition in turn. So the nodes share this work as they share
+    the leaders, and a node that is distant, slow or down gets no scan once it leads nothing.
+    """
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self._debt = 0
+        self._turn: int | None = None
+
+    def next_partition(self, partitions: int) -> PartitionId | None:
+        """Returns the partition whose leader gets the next listing, or None to ask all leaders."""
+        self._debt = max(0, self._debt - 1)
+        if self._debt > _DEBT_ALLOWED:
+            return None
+        self._turn = self._random.randrange(partitions) if self._turn is None else self._turn + 1
+        return PartitionId(self._turn % partitions)
+
+    def record_refusal(self, refusal: bytes) -> None:
+        """Adds the debt for a merged scan that a node has refused with the result `refusal`."""
+        debt = _DEBT_MAX if refusal == _LASTING_REFUSAL else _REFUSAL_DEBT
+        self._debt = min(_DEBT_MAX, self._debt + debt)
 
 
 class PartitionRoute:
@@ -95,6 +130,7 @@ class Routing:
         self.limits = Limits()
         self.can_merge_scans = False
         """Whether each leader holds all partitions, and may be asked for a merged scan."""
+        self.merged_scans = MergedScanRoute(random)
         self.header = ("", 0)
         """Cluster id and map epoch, for requests."""
         self._foreign_since_s: float | None = None

@@ -1,4 +1,8 @@
-"""Lists or counts a small range with one request to one node (client/dispatch/merged_scans.py)."""
+"""Lists or counts a small range with one request to one node: a *merged scan*.
+
+A node that holds all partitions needs far less work for that than the leaders need together
+(replica/reads/merged_scans.py). If the node refuses, the client asks the leaders.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +15,7 @@ from typing import Final
 from kvstore.client.consistency import Consistency, Receipt
 from kvstore.client.dispatch.deadlines import set_idle_timeout
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.merged_scans import MergedScanSection
-from kvstore.client.dispatch.read_sections import ScanSection
+from kvstore.client.dispatch.read_sections import MergedScanSection, ScanSection
 from kvstore.client.scan.merge import Row, RowMerger
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan_part import LivePageSource, PageSource
@@ -45,7 +48,7 @@ class MergedRequest:
     def page_of(self, outcome: MergedPage | bytes) -> Page | None:
         """Returns the page in the `outcome` of `future`, or None if the leaders must be asked."""
         if isinstance(outcome, bytes):
-            self._dispatcher.merge_offers.record_refusal(outcome)
+            self._dispatcher.routing.merged_scans.record_refusal(outcome)
             return None
         routing, indexes = self._dispatcher.routing, outcome.indexes
         for partition in compress(count(), map(gt, indexes, routing.floors)):
@@ -70,7 +73,7 @@ def request_merged(
         return None
     if rest.is_empty or len(rest.partitions(dispatcher.partitions)) == 1:
         return None
-    partition = dispatcher.merge_offers.next_partition(dispatcher.partitions)
+    partition = dispatcher.routing.merged_scans.next_partition(dispatcher.partitions)
     if partition is None:
         return None
     limit, bytes_max = min(rest.limit or 0, MERGED_KEYS_MAX + 1), MERGED_BYTES_MAX

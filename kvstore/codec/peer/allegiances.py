@@ -1,4 +1,4 @@
-"""The encoding of the allegiances in a node's report (cluster/read_indexes.py).
+"""The encoding of the allegiances in a node's report (cluster/raft/read_indexes.py).
 
 ```
 list of   u32 group | u64 member | u64 term | u64 leader | a leader's configuration, or nothing
@@ -14,7 +14,7 @@ from struct import Struct, error
 from typing import Final
 
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
-from kvstore.cluster.read_indexes import Allegiance
+from kvstore.cluster.raft.read_indexes import Allegiance
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list
 
 _ROW: Final = Struct("<IQQQ")

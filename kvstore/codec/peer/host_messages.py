@@ -14,8 +14,8 @@ from typing import Final
 from kvstore.cluster.ids import Index, MemberId, Term
 from kvstore.cluster.links import LinkProbe
 from kvstore.cluster.raft.messages import SnapshotRequest
+from kvstore.cluster.raft.read_indexes import Report
 from kvstore.cluster.raft.snapshot import SnapshotMeta
-from kvstore.cluster.read_indexes import Report
 from kvstore.cluster.scrub import Outcome
 
 
@@ -112,7 +112,7 @@ class ReadIndexResponse:
 
 @dataclass(slots=True)
 class ReportRequest:
-    """Asks a node whom it follows in each of its partitions (cluster/read_indexes.py)."""
+    """Asks a node whom it follows in each of its partitions (cluster/raft/read_indexes.py)."""
 
     sender: MemberId
     to: MemberId

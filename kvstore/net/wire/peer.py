@@ -32,8 +32,8 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
+from kvstore.cluster.raft.read_indexes import Report
 from kvstore.cluster.raft.snapshot import SnapshotMeta
-from kvstore.cluster.read_indexes import Report
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.allegiances import decode_allegiances, encode_allegiances

@@ -21,8 +21,7 @@ from typing import Final
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.levels import MERGED_SCANS
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.read_indexes import ReadIndexes
-from kvstore.cluster.scrub import Outcome
+from kvstore.cluster.raft.read_indexes import ReadIndexes
 from kvstore.codec.merged_page import (
     MERGED_PARTITIONS_MAX,
     Fallback,
@@ -39,7 +38,6 @@ from kvstore.replica.reads.peer_reports import PeerReports
 from kvstore.replica.reads.read_gate import ReadGate
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import MergedScan, SectionResult, SectionStatus
-from kvstore.replica.scrub.scrubber import Scrubber
 from kvstore.storage.state.merged_read import read_merged
 from kvstore.storage.state.partition_state import PartitionState
 
@@ -73,13 +71,13 @@ class MergedScans(HostPart):
         random: Random,
         catch_up: Callable[[list[GroupId]], None],
         gate: ReadGate,
-        scrubber: Scrubber,
+        has_undecided_scrub: Callable[[], bool],
     ) -> None:
         """`catch_up` applies those committed entries of some groups that were postponed."""
         self._shared = shared
         self._catch_up = catch_up
         self._gate = gate
-        self._scrubber = scrubber
+        self._has_undecided_scrub = has_undecided_scrub
         self._reports = PeerReports(shared, random)
         self._groups: tuple[GroupId, ...] = ()
         self._replicas: list[Replica] = []
@@ -89,6 +87,7 @@ class MergedScans(HostPart):
         self._unconfirmed: deque[_Cohort] = deque()
         self.unapplied: Final[deque[_Cohort]] = deque()
         self._ticks = 0
+        self._is_leader_distant, self._judged_tick = False, -1
         self._report_s = self._apply_s = 0.0
         """Moving averages of the waits for reports, and for entries to be applied."""
         self.served = 0
@@ -138,10 +137,16 @@ class MergedScans(HostPart):
             return Fallback.LEASES
         if self._shared.stores.engine.is_disk_slow:
             return Fallback.SLOW_DISK
-        records = self._scrubber.records.values() if self._scrubber.mismatches else ()
-        if any(each.outcome is Outcome.UNDECIDED for each in records):
+        if self._has_undecided_scrub():
             return Fallback.SCRUB
-        return None
+        return Fallback.DISTANT_LEADER if self._has_distant_leader() else None
+
+    def _has_distant_leader(self) -> bool:
+        if self._judged_tick != self._ticks:
+            leaders = {each.leader or self._shared.me for each in self._replicas}
+            self._is_leader_distant = any(map(self._shared.links.is_distant, leaders))
+            self._judged_tick = self._ticks
+        return self._is_leader_distant
 
     def receive(self, message: ReportRequest | ReportResponse) -> None:
         """Answers a peer's request for a report, or serves the scans that its report confirms."""
@@ -156,7 +161,7 @@ class MergedScans(HostPart):
         while self._unconfirmed:
             cohort = self._unconfirmed[0]
             found = self._reports.read_indexes(self._groups, cohort.number)
-            if found is None and self._reports.expects_more(cohort.number, self._overdue_tick()):
+            if found is None and self._expects_reports(cohort):
                 break
             self._unconfirmed.popleft()
             reason = Fallback.LEADER_UNCONFIRMED if found is None else self._commit(cohort, found)
@@ -166,6 +171,10 @@ class MergedScans(HostPart):
                 self._fall_back(cohort.scans, reason)
         if self.unapplied:
             self.serve_applied()
+
+    def _expects_reports(self, cohort: _Cohort) -> bool:
+        since = self._reports.awaited_since(cohort.number)
+        return since is not None and (since == self._ticks or since >= self._overdue_tick())
 
     def _commit(self, cohort: _Cohort, found: ReadIndexes) -> Fallback | None:
         """Commits each replica's entries up to its read index, or returns why `cohort` cannot wait
@@ -249,10 +258,18 @@ class MergedScans(HostPart):
             scan.settle(refusal)
 
     def _overdue_tick(self) -> int:
-        """Returns the tick before which a wait must have begun to be given up now."""
-        links = self._shared.links
-        round_trip_ticks = int(links.longest_round_trip_s / links.tick_s)
-        return self._ticks - self._shared.config.election_ticks_min - 2 * round_trip_ticks
+        """Returns the tick before which a wait must have begun to be given up now.
+
+        After a heartbeat interval, a leader would have turned to its other peer. But a busy node is
+        only slow, and asking the leaders would add to its load.
+        """
+        links, config = self._shared.links, self._shared.config
+        probes = links.live_probes.values()
+        if links.overload_ms or any(each.overload_ms for each in probes):
+            return self._ticks - config.round_trip_ticks_max
+        lag_s = max([each.cpu.lag_s for each in probes if each.cpu is not None], default=0.0)
+        travel_ticks = int(2 * (links.longest_round_trip_s + lag_s) / links.tick_s)
+        return self._ticks - config.heartbeat_ticks - travel_ticks
 
     def tick(self) -> None:
         """Refuses the scans that have waited in vain for a peer or for entries."""

@@ -1,8 +1,8 @@
 """Asks the other nodes for reports on all their partitions, and answers their requests.
 
-The reports yield a read index for each partition (cluster/read_indexes.py). A request has a number,
-which the response repeats. A read may use any report whose number is at least that of the first
-request after the read arrived.
+The reports yield a read index for each partition (cluster/raft/read_indexes.py). A request has a
+number, which the response repeats. A read may use any report whose number is at least that of the
+first request after the read arrived.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from random import Random
 
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, member_of, replica_of
-from kvstore.cluster.read_indexes import Allegiance, ReadIndexes, Report, read_indexes
+from kvstore.cluster.raft.read_indexes import Allegiance, ReadIndexes, Report, read_indexes
 from kvstore.codec.peer.host_messages import ReportRequest, ReportResponse
 from kvstore.replica.context import HostContext
 
@@ -64,10 +64,10 @@ class PeerReports:
         """
         return read_indexes(groups, [each for at, each in self._latest.values() if at >= number])
 
-    def expects_more(self, number: int, since: int) -> bool:
-        """Returns whether a peer owes the report `number`, and has not been mute `since`."""
+    def awaited_since(self, number: int) -> int | None:
+        """Returns when the shortest wait for a report `number` began; None if all have arrived."""
         awaited = self._awaited_since
-        return any(awaited[node] >= since and self._number_of(node) < number for node in awaited)
+        return max([awaited[at] for at in awaited if self._number_of(at) < number], default=None)
 
     def _number_of(self, node: ReplicaId) -> int:
         latest = self._latest.get(node)

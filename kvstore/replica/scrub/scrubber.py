@@ -260,6 +260,11 @@ class Scrubber(HostPart):
 
     # Verdicts
 
+    def has_undecided(self) -> bool:
+        """Returns whether the last scrub of some group found differing states, and no majority."""
+        records = self.records.values() if self.mismatches else ()
+        return any(each.outcome is Outcome.UNDECIDED for each in records)
+
     def _on_reply(self, group: GroupId, reply: ScrubReply) -> None:
         own = self._jobs.get(group)
         if own is not None and (own.term, own.index) != (reply.term, reply.index):

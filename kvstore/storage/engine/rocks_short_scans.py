@@ -47,16 +47,17 @@ class RocksShortScans:
             return None
         start, end = prefix + start, prefix + end
         page: EnginePage | None = _NO_KEYS
+        key_of: Callable[[], bytes | None] = iterator.key
         try:
             if reverse:
                 iterator.seek_for_prev(end)
-                if iterator.key() == end:
+                if key_of() == end:
                     iterator.prev()
             else:
                 iterator.seek(start)
             if monotonic() - began_s > SLOW_READ_S:
                 self._until_s = 0.0  # `Engine.scan` finds out whether the disk is slow
-            key: bytes | None = iterator.key()
+            key = key_of()
             if key is None:
                 iterator.status()
             elif start <= key < end:

@@ -13,8 +13,8 @@ from kvstore.storage.engine.engine import PAGE_S_MAX, Engine, EnginePage
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import KEYS_PER_READ, ExpiredRunTooLong
 
-_SKIPPING_S_MAX: Final = 5 * PAGE_S_MAX
-"""The time that all partitions together may spend on deleted and expired keys."""
+_SKIPPING_S_MAX: Final = PAGE_S_MAX
+"""The engine's time that all partitions together may spend on deleted and expired keys."""
 
 
 def read_merged(engine: Engine, states: Sequence[PartitionState], scan: Scan) -> Page | None:
@@ -22,20 +22,40 @@ def read_merged(engine: Engine, states: Sequence[PartitionState], scan: Scan) ->
 
     Returns None if that would exceed `scan.bytes_max` or the limits of a merged scan.
     """
+    skipping = _SkippingScans(engine)
     if scan.count or not 0 < scan.limit <= MERGED_KEYS_MAX:
-        return _MergedRead(engine, scan).page(states, 0)
+        return _MergedRead(engine, scan, skipping).page(states, 0)
     # Hashing rarely gives a partition more than three standard deviations above its share.
     share = scan.limit / len(states)
-    page = _MergedRead(engine, scan).page(states, ceil(share + 3 * sqrt(share)) + 1)
+    page = _MergedRead(engine, scan, skipping).page(states, ceil(share + 3 * sqrt(share)) + 1)
     if page is not None and page.more and len(page.keys) < scan.limit:  # as with a hash tag
-        page = _MergedRead(engine, scan).page(states, scan.limit)
+        page = _MergedRead(engine, scan, skipping).page(states, scan.limit)
     return None if page is None or (page.more and len(page.keys) < scan.limit) else page
+
+
+class _SkippingScans:
+    """Reads the partitions that may have many deleted or expired keys, until the time is up."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._left_s = _SKIPPING_S_MAX
+
+    def page(self, state: PartitionState, scan: Scan) -> EnginePage | None:
+        if self._left_s < 0:
+            return None
+        began_s = self._engine.read_s
+        try:
+            page = state.scan(scan, KEYS_PER_READ)
+        except ExpiredRunTooLong:
+            return None
+        self._left_s -= self._engine.read_s - began_s
+        return EnginePage(list(page.keys), list(page.records), page.more)
 
 
 class _MergedRead:
     """One pass over the partitions."""
 
-    def __init__(self, engine: Engine, scan: Scan) -> None:
+    def __init__(self, engine: Engine, scan: Scan, skipping: _SkippingScans) -> None:
         self._engine = engine
         self._scan = scan
         self._start = scan.start
@@ -44,7 +64,7 @@ class _MergedRead:
         self._keys: list[bytes] = []
         self._records: list[bytes] = []
         self._bytes_left = min(scan.bytes_max, MERGED_BYTES_MAX)
-        self._skipping_s = 0.0
+        self._skipping = skipping
         self._more = False
 
     def page(self, states: Sequence[PartitionState], share: int) -> Page | None:
@@ -63,25 +83,12 @@ class _MergedRead:
                     keys_only,
                     reverse,
                 )
-            page = page or self._skipping_scan(state, limit, keys_only)
+            if page is None:
+                part = Scan(self._start, self._end, limit, self._bytes_left, keys_only, reverse)
+                page = self._skipping.page(state, part)
             if page is None or (page.keys and not self._add(page, share)):
                 return None
         return Page((), (), False, 0, len(keys)) if self._scan.count else self._sorted_page()
-
-    def _skipping_scan(
-        self, state: PartitionState, limit: int, keys_only: bool
-    ) -> EnginePage | None:
-        """Reads a partition that may have many deleted or expired keys, unless the time is up."""
-        if self._skipping_s > _SKIPPING_S_MAX:
-            return None
-        scan = Scan(self._start, self._end, limit, self._bytes_left, keys_only, self._scan.reverse)
-        began_s = self._engine.read_s
-        try:
-            page = state.scan(scan, KEYS_PER_READ)
-        except ExpiredRunTooLong:
-            return None
-        self._skipping_s += self._engine.read_s - began_s
-        return EnginePage(list(page.keys), list(page.records), page.more)
 
     def _add(self, page: EnginePage, share: int) -> bool:
         """Adds the rows of one partition. Returns False if the read has become too large."""

@@ -21,8 +21,8 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
+from kvstore.cluster.raft.read_indexes import Allegiance, Report
 from kvstore.cluster.raft.snapshot import SnapshotMeta
-from kvstore.cluster.read_indexes import Allegiance, Report
 from kvstore.cluster.scrub import Outcome
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.host_messages import (

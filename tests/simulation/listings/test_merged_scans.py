@@ -7,6 +7,7 @@ import pytest
 
 from kvstore import ClientClosed, Codec, Unavailable
 from kvstore.client.dispatch.read_sections import EMPTY_SCAN
+from kvstore.client.metrics import ClientMetrics
 from kvstore.client.transport.channel import BATCH
 from kvstore.cluster.raft.configuration import MembershipChange
 from kvstore.cluster.raft.core import Raft
@@ -132,6 +133,16 @@ def test_a_listing_counts_as_a_read_of_each_partition(stage, program):
     assert min(rates) == max(rates) > 0
 
 
+def test_the_clients_metrics_count_a_merged_scan_as_a_scan_and_no_fallback_as_a_refusal(stage):
+    metrics = ClientMetrics()
+    program = stage.program(metrics=metrics)
+    program.run(program.kv.put_many({f"large/{each}": bytes(300_000) for each in range(2)}))
+    assert len(program.run(listed(program.kv.scan(prefix="large/")))) == 2
+    assert outcomes(stage) == {Fallback.TOO_LARGE: 1}
+    assert ("ask_leaders",) not in metrics.refusals
+    assert [each for each in metrics.durations if "scan" in each] == ["scan"]
+
+
 def test_each_write_is_seen_at_once_by_every_node(stage, program):
     async def write_and_list():
         for number in range(40):
@@ -201,7 +212,7 @@ def test_a_report_from_before_a_restart_confirms_nothing(stage, program):
     scans = node.host.parts.merged_scans
     receive, scans.receive = scans.receive, lambda _response: None
     asked = ask(stage, program, node)
-    stage.wait(0.1)
+    stage.wait(0.03)
     assert {type(each) for each in responses} == {ReportResponse}
     for response in responses:
         receive(response)

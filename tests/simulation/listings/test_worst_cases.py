@@ -136,6 +136,21 @@ def test_a_link_that_fails_in_one_direction_delays_only_the_first_listings():
         assert_no_worse(stage)
 
 
+def test_one_long_link_between_two_leaders_slows_no_listing():
+    with a_cluster_with_rows() as (stage, _):
+        set_distance(stage, *stage.cluster.nodes[::2], 0.04)
+        stage.wait(2)
+        assert_no_worse(stage)
+
+
+def test_a_link_that_has_just_failed_does_not_use_up_a_short_timeout():
+    with a_cluster_with_rows() as (stage, writer):
+        for link in permutations(("n1", "n3")):
+            stage.cluster.network.cut(*link)
+        for _ in range(16):
+            assert writer.run(writer.kv.count(prefix="row/", timeout_s=0.3)) == len(ROWS)
+
+
 async def transfer(kv, number):
     async def attempt(txn):
         for key in (f"row/{number % 100:03}", f"row/{(number + 1) % 100:03}"):

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.cluster.ids import member_of
 from kvstore.cluster.raft.configuration import Configuration
-from kvstore.cluster.read_indexes import Allegiance, Report, read_indexes
+from kvstore.cluster.raft.read_indexes import Allegiance, Report, read_indexes
 
 GROUP, OTHER_GROUP = 1, 2
 LEADER, TERM, COMMIT = 1, 5, 70
