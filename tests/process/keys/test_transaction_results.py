@@ -62,7 +62,7 @@ async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(
             raise LookupError("there is no such job")
 
     async def misses_it(*arguments: Any) -> None:
-        arguments[-1].update({(0, 0), (1, 0)})
+        arguments[-1].extend(["one response", "another response"])
 
     monkeypatch.setattr(state, "find_changed_key", misses_it)
     await kv.run(find)
