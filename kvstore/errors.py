@@ -94,6 +94,12 @@ class UsageWarning(UserWarning):
 
     The call goes on as in earlier releases. To stop such calls before they have any effect, use
     `warnings.simplefilter("error", UsageWarning)`.
+
+    The client warns of None as a condition or as a bound of `delete_range`, of an empty prefix in
+    `delete_range`, and of a `start` or `end` outside the `prefix`. It also warns if you read or
+    write a key that it holds as a lock, write a key that it has registered, or write through the
+    client a key that the running transaction has read. These are the main cases. The client warns
+    only if it can prove the mistake, so a program without warnings may still be wrong.
     """
 
 

@@ -316,6 +316,9 @@ def add_gather(parser: Parser) -> None:
     3, the message names the nodes that may hold the leaders up. The leader of the meta group does
     not move.
 
+    Gathered leaders do not leave their node or zone because its links have a long delay, or because
+    one link is cut.
+
     JSON: {"settled", "nodes": {"n1": {"leads", "preferred"}, …}, "unsettled": […]}.
     """
     parser.add_argument("node", metavar="NAME", help="The name of a node, or else of a zone.")

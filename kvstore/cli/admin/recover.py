@@ -62,6 +62,8 @@ def add_recover(parser: Parser) -> None:
     The exit code is 5 if a node in --lost responds, or if every Raft group still has a majority. It
     is 3 if a node that is not in --lost does not respond within --timeout.
 
+    If you repeat an interrupted recovery, leave the nodes that have returned out of --lost.
+
     The command looks for survivors at the endpoints, in the newest cluster map, and among the nodes
     that have called a survivor. It names the keys of half-applied transactions only if you may read
     all keys. A commit that began before the recovery is refused afterwards, and near caches start

@@ -62,6 +62,11 @@ def add_backup(parser: Parser) -> None:
     to about a day longer than --keep. Its times come from the clock of this machine, but a wrong
     clock deletes nothing early.
 
+    A continuous backup takes a snapshot of the cluster in each --interval in which a key has
+    changed. Each snapshot briefly pauses all writes, so the backup lowers the throughput of a
+    saturated cluster. If the backup was stopped for a while, kvstore history lists all changes of
+    that gap at the gap's end.
+
     JSON: {"file", "cluster_id", "written_by", "taken", "records", "snapshot", "has_users",
     "partitions": [{"partition", "applied_index", "revision", "records"}], "file_hash", "bytes",
     "seconds"}.

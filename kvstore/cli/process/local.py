@@ -55,6 +55,9 @@ def add_up(parser: Parser) -> None:
     cluster.json, and node.log and data/ for each node. --secure puts the certificates into certs/,
     and creates the user admin, who may do everything.
 
+    The backup of --backup is on the same disk as the nodes' data, so it protects against mistakes,
+    but not against the loss of that disk.
+
     JSON: {"endpoints", "nodes"}.
     """
     parser.option("--nodes N", "Number of nodes. [default: 3]", integer())

@@ -43,6 +43,10 @@ def add_redis(parser: Parser) -> None:
     count these connections. The gateway stays ready while it reaches only a minority of the nodes,
     because a load balancer closes the sessions of an unready gateway, and would lose the jobs that
     wait for an outage to end.
+
+    Do not give the gateway a user's certificate, whether in --tls-cert or in KVSTORE_TLS_CERT.
+    Redis clients that send no token would get that user's rights, and the gateway only warns about
+    it.
     """
     add_gateway_flags(parser, "Redis", _LISTEN_DEFAULT, CONNECTIONS_MAX_DEFAULT)
     text = (

@@ -74,6 +74,15 @@ def add_chaos(parser: Parser) -> None:
     own cluster was slower without a fault, or if it discarded changes before the workload mixed had
     read them.
 
+    If several verdicts apply, violation comes before trouble, and trouble before undecided. After
+    trouble, or without the final reads, no guarantee counts as passed. No read can reveal the loss
+    of a value that was overwritten first, so the workloads counter, append and set give the
+    strongest evidence of durability.
+
+    The faults leader-kill and leader-pause hit the node that leads the most partitions. The summary
+    gives the wait of writes twice: at the fault, and at its repair, when a returning node can delay
+    writes again. With --secure, replacing a token or a certificate must not make any call fail.
+
     In an existing cluster, elections do not count as trouble. Do not move the monotonic clocks of
     its nodes, because the run would report early expiries. With --i-own-this-cluster and the
     --data-dir of a local cluster, the run kills, pauses, throttles and restarts its nodes. If you

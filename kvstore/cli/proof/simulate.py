@@ -59,6 +59,8 @@ def add_simulate(parser: Parser) -> None:
     snapshots) and users (everything, while permissions change). docs/internals/testing.md describes
     the simulator. Each line of --trace is {"time_s", "event", "fields"}.
 
+    The profile coordination runs elections and registrations under all faults.
+
     JSON: {"profile", "seeds", "seconds", "seeds_per_hour", "times_real_time", "events",
     "operations", "faults", "meetings", "undecided", "hashes", "failures": [{"seed", "invariant",
     "detail", "hash"}]}. "meetings" counts how often each pair of features was used concurrently on

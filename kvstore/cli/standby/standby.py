@@ -49,6 +49,10 @@ def add_mirror(parser: Parser) -> None:
     if the source is a new cluster. It always refuses if the source is a standby of the target, or
     if the target is a standby for a shorter prefix.
 
+    About once a second, if a key has changed, the mirror takes a snapshot of the source, which
+    briefly pauses all writes there. So the whole mirror waits while any partition of the source has
+    no leader.
+
     Versions, revisions and fences are not mirrored. TTLs run on in the standby while the source is
     down, and the mirror later copies again what has expired only there. Its position is in the
     target's key .kvstore-mirror, after the prefix. Keys that end in that name, or in that name, a

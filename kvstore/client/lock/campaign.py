@@ -31,7 +31,8 @@ class Term:
     """The value to pass as `fence` to the leader's writes, as with a Lock."""
     lost: asyncio.Event
     """Set when the term is over: before the leader's key can expire, or at the next renewal if
-    somebody has deleted the key. In that case another leader may already be elected."""
+    somebody has deleted the key. In that case another leader may already be elected.
+    Test it with `is_set()`, because the event object itself is always true."""
 
     def __init__(self, lock: Lock) -> None:
         """Begins a term with `lock`, which must be held. The term releases it."""

@@ -61,7 +61,8 @@ class SyncTerm:
     """The value to pass as `fence` to the leader's writes, as with a lock."""
     lost: threading.Event
     """Set when the term is over: before the leader's key can expire, or at the next renewal if
-    somebody has deleted the key. In that case another leader may already be elected."""
+    somebody has deleted the key. In that case another leader may already be elected.
+    Test it with `is_set()`, because the event object itself is always true."""
 
     def __init__(self, source: Term, background: BackgroundLoop) -> None:
         self.fence = source.fence

@@ -49,6 +49,10 @@ class AsyncWatch(Generic[V]):
     A cursor that has missed no change stays valid even after the history has dropped older changes.
     After a rollback, `wait_for`, waiters for locks and the near cache start over automatically.
 
+    If a transaction spans several partitions, the watch may deliver one of its writes after a later
+    write to another key, even within one partition. To rule that out for your own later writes,
+    call `wait_until_applied` of the transaction after its commit.
+
     An idle watch advances its `cursor` and `progress` every 4 s. With thousands of watchers on a
     node, that takes up to 50 s, and they turn to other nodes over up to 13 s when the node fails. A
     client has one waiting call per node for all its watches with the same `keys_only` and
