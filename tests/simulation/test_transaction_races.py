@@ -125,3 +125,27 @@ def test_a_reader_of_an_absent_key_sees_no_state_that_never_existed(
     other.run(other.kv.delete(BESIDE_FIRST))
     with pytest.raises(TransactionConflict):
         stage.result(confirming)
+
+
+def test_a_large_reader_of_one_partition_needs_no_other_partition(stage: Stage) -> None:
+    reader = stage.program()
+    txn = begin(reader)
+    assert not reader.run(txn.get_many([f"{{tag}}/{each}" for each in range(4200)]))
+    reader.sent.clear()
+    reader.run(txn.commit())
+    assert {type(request) for _, request in reader.sent} == {pb.BatchRequest}
+    assert {kind for _, each in reader.sent for kind in each.kinds} == {pb.SECTION_KIND_LIFETIMES}
+
+
+def test_a_write_to_another_key_does_not_make_a_reread_begin_again(
+    stage: Stage, undecided: list[object]
+) -> None:
+    reader, writer, other = stage.program(), stage.program(), stage.program()
+    txn = begin(reader)
+    reader.run(txn.get_many([FIRST, BESIDE_FIRST]))
+    writer.start_until(write_both(writer), has_step(OperationKind.COMMIT))
+    confirming = reader.start(txn.commit())
+    stage.until(lambda: undecided)
+    other.run(other.kv.put(key_in(0, "unrelated/"), ""))
+    stage.result(confirming)
+    assert len(undecided) == 1

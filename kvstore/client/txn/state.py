@@ -487,12 +487,14 @@ class TxnState:
         dispatcher, _ = self._context
         # A refused commit may still hold the keys that it was to write.
         await self.wait_until_applied()
-        responses: list[Receipt] = []
-        changed = await self._find_changed_key(responses)
-        if changed is not None:
-            raise changed_key_error(changed)
+        responses = await self._reread()
         has_only_keys = not self._ranges and not self._conditions
         if has_only_keys and (len(responses) <= 1 or None not in self._read_set.values()):
+            return
+        # If the partition keeps its revision through a second reread, all keys had their values
+        # between the two.
+        states = _states_of(responses)
+        if has_only_keys and len(states) == 1 and _states_of(await self._reread()) == states:
             return
         # A key that is absent, or not in a range, may have been created and deleted between two
         # reads. Only a commit through the partitions, or a snapshot, can confirm the reads.
@@ -507,6 +509,15 @@ class TxnState:
         except OutcomeUnknown:
             problem = "the reads of the transaction could not be confirmed in time"
             raise not_applied_error(dispatcher, problem) from None
+
+    async def _reread(self) -> list[Receipt]:
+        """Rereads the keys, and returns a receipt for each response. Raises TransactionConflict if
+        a key has changed."""
+        responses: list[Receipt] = []
+        changed = await self._find_changed_key(responses)
+        if changed is not None:
+            raise changed_key_error(changed)
+        return responses
 
     async def wait_until_applied(self) -> None:
         """Implements `AsyncTransaction.wait_until_applied`."""
@@ -576,3 +587,7 @@ class TxnState:
         if result.branch is Branch.FAILED:
             key = self._strip_prefix(part.key_at(result.position))
             raise rejection_error(f"key {key!r}", decode_change_result(result.body))
+
+
+def _states_of(responses: list[Receipt]) -> set[tuple[int, int]]:
+    return {(each.partition, each.revision) for each in responses}
