@@ -146,7 +146,7 @@ class Meter:
         cluster, names = self._stage.cluster, self._stage.cluster.machines
         return Counter(
             requests=len(self._program.sent),
-            messages=sum(cluster.network.link(a, b).rounds for a in names for b in names),
+            messages=sum(cluster.network.link(a, b).batches for a in names for b in names),
             commits=sum(each.core.commit for each in cluster.nodes[0].host.replicas.values()),
         )
 

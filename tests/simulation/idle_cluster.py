@@ -131,7 +131,7 @@ class IdleCluster:
 
     def _rounds(self) -> Counter[tuple[str, str]]:
         names, link = self.cluster.machines, self.cluster.network.link
-        return Counter({(one, other): link(one, other).rounds for one in names for other in names})
+        return Counter({(one, other): link(one, other).batches for one in names for other in names})
 
 
 @contextmanager

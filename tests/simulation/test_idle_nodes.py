@@ -211,5 +211,5 @@ def test_a_copy_of_a_node_reaches_no_peer_that_would_accept_it(scene: Scene) -> 
     copy.start()
     scene.idle.wait(3 * NOTICE_S)
     link = scene.idle.cluster.network.link
-    assert all(link(copy.name, voter.name).rounds for voter in scene.voters)
-    assert not any(link(copy.name, node.name).rounds for node in distant)
+    assert all(link(copy.name, voter.name).batches for voter in scene.voters)
+    assert not any(link(copy.name, node.name).batches for node in distant)
