@@ -71,6 +71,8 @@ PAUSE_S_MAX: Final = 600.0
 class ScanMerger:
     """Merges the entries of all partitions into one ordered stream, and tracks its position."""
 
+    _merged: MergedRequest | None = None
+
     def __init__(self, key_range: ScanRange, since: Cursor, pages: PageSource) -> None:
         """`since` is the starting position. For a consistent scan, it includes the snapshot id."""
         self._range = key_range
@@ -92,7 +94,6 @@ class ScanMerger:
         self._rows: Iterator[Row] = iter(())
         """The rows that are merged, and not yet yielded."""
         self._parts: list[PartitionScan] = []
-        self._merged: MergedRequest | None = None
         self._paused_s = 0.0
         """The time since the last entry was yielded."""
         self._keep_alive_timer: TimerHandle | None = None
@@ -236,20 +237,10 @@ class ScanMerger:
             # Hashing rarely gives a partition more than three standard deviations above its share.
             share = min(key_range.limit, _LIMIT_MAX) / len(scanned)
             limit = min(key_range.limit, ceil(share + 3 * sqrt(share)) + 1)
-        action = ViewAction.NONE
+        query = Scan(rest.start, rest.end, limit, bytes_max, rest.keys_only, rest.reverse)
         if since.view:
             action = ViewAction.READ if since.revisions else ViewAction.OPEN
-        query = Scan(
-            rest.start,
-            rest.end,
-            limit,
-            bytes_max,
-            rest.keys_only,
-            rest.reverse,
-            False,
-            action,
-            since.view,
-        )
+            query = replace(query, view_action=action, view=since.view)
         pages, revisions = self._pages, since.revisions
         self._parts = [
             PartitionScan(dispatcher, number, pages, rest, query, revisions.get(number), since_s)
