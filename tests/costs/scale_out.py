@@ -58,6 +58,7 @@ async def new_client(kv):
 
 
 async def listing(kv):
+    kv._core.dispatcher.routing.can_merge_scans = False  # as in any cluster of over three nodes
     assert [entry async for entry in kv.scan(prefix="absent/")] == []
 
 
