@@ -52,7 +52,8 @@ async def main(place: str, silence_file: str, *endpoints: str) -> None:
         for call, its_endpoints in zip(CALLS, endpoints, strict=True)
     ]
     for caller in callers:
-        await caller.kv.count(timeout_s=START_S)  # connects to all nodes
+        # A consistent scan connects to all nodes.
+        await anext(caller.kv.scan(prefix="none/", consistent=True, timeout_s=START_S), None)
         await caller.prepare()
     await asyncio.sleep(1)  # for the background writes of the transaction
     print(leader, flush=True)  # noqa: T201

@@ -25,7 +25,7 @@ async def test_listings_succeed_in_a_burst_and_the_status_names_the_overload(tmp
 
     async def list_once(kv):
         with suppress(KVStoreError):
-            await listing(kv)
+            await kv.count(prefix="many/")  # costs the nodes far more than the client
             done_s.append(time.monotonic())
 
     async def offer(pool):
@@ -46,8 +46,9 @@ async def test_listings_succeed_in_a_burst_and_the_status_names_the_overload(tmp
             await stack.enter_async_context(AsyncClient(nodes.endpoints)) for _ in range(clients)
         ]
         await pool[0].put_many({f"row/{number}": "x" for number in range(10)}, timeout_s=60)
+        await pool[0].put_many({f"many/{number}": "" for number in range(3000)}, timeout_s=60)
         for kv in pool:
-            await kv.count(prefix="row/", timeout_s=60)
+            await listing(kv, consistent=True, timeout_s=60)  # connects to all nodes
         with all_throttled(nodes, 0.1):
             burst = asyncio.create_task(offer(pool))
             stack.callback(burst.cancel)
