@@ -61,6 +61,7 @@ class LinkFigures:
 
 _NEARBY_S: Final = 0.003
 """Busy nodes on one network measure round trips that differ by up to this much."""
+_LAGS_PER_ROUND_TRIP: Final = 4
 _FAULTLESS: Final = LinkFigures()
 
 
@@ -324,11 +325,16 @@ class LinkMeter:
         return max(shortest, default=0.0)
 
     def is_distant(self, peer: ReplicaId) -> bool:
-        """Returns whether the round trip to `peer` is much longer than that to the nearest peer."""
-        trips_s = {
-            at: min(each.round_trips) for at, each in self._links.items() if each.round_trips
-        }
-        return trips_s.get(peer, 0.0) > 1.5 * min(trips_s.values(), default=0.0) + _NEARBY_S
+        """Returns whether the round trip to `peer` is much longer than that to the nearest peer,
+        for another reason than the peer's load."""
+        links = self._links
+        probe = links[peer].last if peer in links else None
+        if probe is None or probe.overload_ms:
+            return False
+        trips_s = {at: min(each.round_trips) for at, each in links.items() if each.round_trips}
+        queued_s = 0.0 if probe.cpu is None else _LAGS_PER_ROUND_TRIP * probe.cpu.lag_s
+        nearest_s = min(trips_s.values(), default=0.0)
+        return trips_s.get(peer, 0.0) > 1.5 * nearest_s + _NEARBY_S + queued_s
 
     @property
     def live_probes(self) -> dict[ReplicaId, LinkProbe]:

@@ -139,7 +139,7 @@ def test_a_link_that_fails_in_one_direction_delays_only_the_first_listings():
 def test_one_long_link_between_two_leaders_slows_no_listing():
     with a_cluster_with_rows() as (stage, _):
         set_distance(stage, *stage.cluster.nodes[::2], 0.04)
-        stage.wait(2)
+        stage.wait(12)  # round trips are judged by the shortest of ten seconds
         assert_no_worse(stage)
 
 
