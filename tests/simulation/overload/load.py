@@ -36,6 +36,13 @@ async def listing(kv, pick):
     assert len([each async for each in kv.scan(prefix=f"row/{pick(ROWS // 10):02}/")]) == 10
 
 
+async def listing_at_leaders(kv, pick):
+    """Lists as in a cluster of more than three nodes, which costs about three times as much."""
+    dispatcher, _ = await kv._core.begin(None)
+    dispatcher.routing.can_merge_scans = False
+    await listing(kv, pick)
+
+
 async def transfer(kv, pick):
     keys = f"a/{pick(100_000)}", f"b/{pick(100_000)}"
 
@@ -55,6 +62,7 @@ CALLS = {
     "put": lambda kv, pick: kv.put(row(pick(ROWS)), b"new"),
     "get": lambda kv, pick: kv.get(row(pick(ROWS))),
     "listing": listing,
+    "leaders": listing_at_leaders,
     "count": lambda kv, pick: kv.count(prefix=f"row/{pick(ROWS // 10):02}/"),
     "transfer": transfer,
     "lock": lock,

@@ -94,7 +94,7 @@ def test_a_holder_keeps_and_releases_its_lock_and_the_status_names_the_overload(
         load.limit()
         holding = load.loop.create_task(hold(load.clients[0]))
         load.stage.wait(1)
-        load.start_arrivals(CALLS["listing"], 250, 10)
+        load.start_arrivals(CALLS["leaders"], 250, 10)
         status, value = load.stage.result(holding)
         assert value is None
         assert summarize_health(status).sentence.endswith(" overloaded")
@@ -122,9 +122,9 @@ def test_clients_with_a_short_timeout_are_served_in_a_burst():
 def test_work_goes_on_when_an_overloaded_node_hangs():
     with a_load(32) as load:
         load.limit()
-        load.offer(CALLS["listing"], 150, 5)
+        load.offer(CALLS["leaders"], 150, 5)
         load.cluster.nodes[0].pause()
-        assert load.offer(CALLS["listing"], 150, 16) > 10
+        assert load.offer(CALLS["leaders"], 150, 16) > 10
 
 
 def test_closing_a_client_ends_its_waits_for_tickets():
@@ -143,7 +143,7 @@ def test_a_failover_soon_after_an_overload_fails_no_call_of_a_client_that_was_id
     with a_load(4) as load:
         idle = load.clients.pop()
         load.limit()
-        load.offer(CALLS["listing"], 300, 3)
+        load.offer(CALLS["leaders"], 300, 3)
         assert idle._is_overloaded()
         load.limit(None)
         load.stage.wait(8)

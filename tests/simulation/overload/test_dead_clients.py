@@ -4,7 +4,7 @@ import asyncio
 
 from kvstore.codec.command import OperationKind, kinds_of
 from kvstore.generated.kvstore.v1 import kv_pb2
-from tests.simulation.overload.load import a_load, listing, transfer
+from tests.simulation.overload.load import a_load, listing_at_leaders, transfer
 
 
 def holds(kind):
@@ -40,8 +40,8 @@ def die_before(load, steps, transfers):
 def test_an_undecided_transaction_is_aborted_after_two_seconds_in_an_overload():
     with a_load(8) as load:
         load.limit()
-        load.offer(listing, 150, 3)
-        load.start_arrivals(listing, 150, 20)
+        load.offer(listing_at_leaders, 150, 3)
+        load.start_arrivals(listing_at_leaders, 150, 20)
         die_before(load, {OperationKind.COMMIT, OperationKind.RENEW}, 3)
         died_s = load.now_s
         load.stage.until(lambda: not intents(load))

@@ -73,7 +73,7 @@ def test_a_transaction_may_sleep_list_and_run_another_in_an_overload():
     with a_load(8) as load:
         kv = load.new_client()
         load.limit(0.04)
-        load.start_arrivals(listing, 80, 12)
+        load.start_arrivals(CALLS["leaders"], 80, 12)
         load.stage.wait(3)
         load.run(kv.run(outer, timeout_s=60))
         assert load.run(kv.get_many(["inner", "outer"])) == {b"inner": b"1", b"outer": b"10"}
