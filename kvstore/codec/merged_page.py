@@ -39,12 +39,13 @@ class Fallback(IntEnum):
     BEHIND = 4
     """A replica lacks committed entries, or is installing a snapshot."""
     SLOW_DISK = 5
+    """The scan would wait too long for this node to sync committed entries."""
     SCRUB = 6
     """A scrub has found that replicas differ, and could not tell which one is right."""
     INTENT = 7
     """A transaction across partitions has prepared a write in the range."""
     TOO_LARGE = 8
-    """The range has too many keys or bytes, counting those that have expired or were deleted."""
+    """The range has too many keys or bytes, or reading it takes too long."""
     DISTANT_LEADER = 9
     """This node would wait for a distant leader, but each leader needs only its nearest peer."""
 

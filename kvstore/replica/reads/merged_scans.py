@@ -135,8 +135,6 @@ class MergedScans(HostPart):
     def _reason_to_refuse(self) -> Fallback | None:
         if self._shared.config.lease is not None:
             return Fallback.LEASES
-        if self._shared.stores.engine.is_disk_slow:
-            return Fallback.SLOW_DISK
         if self._has_undecided_scrub():
             return Fallback.SCRUB
         return Fallback.DISTANT_LEADER if self._has_distant_leader() else None

@@ -14,7 +14,8 @@ from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import KEYS_PER_READ, ExpiredRunTooLong
 
 _SKIPPING_S_MAX: Final = PAGE_S_MAX
-"""The engine's time that all partitions together may spend on deleted and expired keys."""
+"""The engine's time that all partitions together may spend on deleted and expired keys, and on
+waiting for a slow disk."""
 
 
 def read_merged(engine: Engine, states: Sequence[PartitionState], scan: Scan) -> Page | None:

@@ -278,6 +278,13 @@ def test_a_node_whose_disk_hangs_refuses_in_time(stage, program):
     assert stage.result(ask(stage, program, stuck)) == "behind"
 
 
+def test_a_node_that_takes_its_disk_for_slow_still_serves_what_it_reads_in_time(stage, program):
+    """A CPU quota can make a disk seem slow, and asking the leaders would add to the load."""
+    node = stage.cluster.nodes[0]
+    node.engine.is_disk_slow = True
+    assert stage.result(ask(stage, program, node)) == "served"
+
+
 def test_a_node_that_installs_a_snapshot_or_doubts_its_data_refuses(stage, program):
     node = stage.others(stage.leader(0))[0]
     replica_of(node, 0).is_installing = True
