@@ -73,7 +73,11 @@ def test_commands_work_through_a_relay_with_tls(hosts: Hosts, tmp_path: Path) ->
     with Client(cluster.endpoints, tls=cluster.tls) as kv:
         write_and_read_all_keys(kv)
 
-    for words in (("scan", "--consistent"), ("exists", *KEYS), ("backup", tmp_path / "backup")):
+    for words in (
+        ("scan", "--consistent", "--keys-only"),
+        ("exists", *KEYS),
+        ("backup", tmp_path / "backup"),
+    ):
         done = hosts.run("app", *command, *words)
         assert done.returncode == 0, done.stderr
         assert "is reached through node" in done.stderr
