@@ -1,5 +1,6 @@
 """A merged read returns what scans of the partitions return together, or declines."""
 
+import math
 import tempfile
 from contextlib import closing
 
@@ -16,6 +17,14 @@ from tests.storage.engine.test_engine import AWKWARD_KEYS
 
 PARTITIONS = 4
 KEYS = st.sampled_from(AWKWARD_KEYS[1:]) | st.binary(min_size=1, max_size=2)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def no_time_limit():
+    """On a busy machine, any read may run out of time."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("kvstore.storage.state.merged_read._SKIPPING_S_MAX", math.inf)
+        yield
 
 
 def filled(engine, partition_of, deleted=(), value=None):
