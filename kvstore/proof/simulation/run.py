@@ -141,8 +141,8 @@ class SimulationRun:
             self._check_convergence(healthy)
             self._check_nodes_are_rebuilt()  # including nodes that a move has delayed
         kernel.run_until(kernel.now_ns + self._timeouts_ns(_IDLE_TIMEOUTS))
-        # A scrub or a heartbeat may be causing a write at this very moment.
-        kernel.run_until(kernel.now_ns + self._timeouts_ns(1), self._are_log_writes_done)
+        # A scrub, a heartbeat or the cleanup of a transaction may be writing at this very moment.
+        kernel.run_until(kernel.now_ns + self._timeouts_ns(1), self._is_at_rest)
         self.cluster.observers.notify("at_end", self.cluster, nodes=self.cluster.nodes)
         kernel.run_until(kernel.now_ns)
         self._check_history()
@@ -258,8 +258,9 @@ class SimulationRun:
             and not (self.config.is_elastic and quorums.is_rebuild_blocked(name))
         ]
 
-    def _are_log_writes_done(self) -> bool:
-        return not any(node.host.parts.pipeline.waiting for node in self.cluster.nodes)
+    def _is_at_rest(self) -> bool:
+        hosts = [node.host for node in self.cluster.nodes]
+        return not any(host.parts.pipeline.waiting or host.admission.requests for host in hosts)
 
     def _pending_operations(self) -> Iterator[str]:
         """Yields the operations that clients are still waiting for."""
