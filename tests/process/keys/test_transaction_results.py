@@ -16,6 +16,7 @@ from kvstore import (
     LocalCluster,
     OutcomeUnknown,
     Put,
+    Receipt,
     Record,
     ResourceExhausted,
     TransactionResult,
@@ -62,7 +63,7 @@ async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(
             raise LookupError("there is no such job")
 
     async def misses_it(*arguments: Any) -> None:
-        arguments[-1].extend(["one response", "another response"])
+        arguments[-1].extend(Receipt("n1", each, 1, 1, 1, "linearizable") for each in (0, 1))
 
     monkeypatch.setattr(state, "find_changed_key", misses_it)
     await kv.run(find)
