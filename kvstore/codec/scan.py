@@ -23,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum, unique
+from math import ceil, sqrt
 from struct import Struct
 from typing import Final
 
@@ -215,6 +216,15 @@ def decode_page(data: bytes) -> Page:
     if position != len(data) or (records and len(records) != len(keys)):
         raise CodecError("a page's lists differ in length or are followed by more bytes")
     return Page(keys, records, bool(data[1]), revision, count)
+
+
+def limit_per_partition(limit: int, partitions: int) -> int:
+    """Returns how many rows to read from each of `partitions`, to find the first `limit` of all.
+
+    Hashing rarely gives a partition more than three standard deviations above its share.
+    """
+    share = limit / partitions
+    return ceil(share + 3 * sqrt(share)) + 1
 
 
 def prefix_end(prefix: bytes) -> bytes | None:

@@ -19,7 +19,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iter
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from math import ceil, sqrt
 from random import Random
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar, cast
 
@@ -43,7 +42,7 @@ from kvstore.client.scan.scan_part import (
 from kvstore.client.values import value_of
 from kvstore.client.waits import WaitEnded, Waits
 from kvstore.codec.record import HEADER_BYTES, RECORD_FORMAT
-from kvstore.codec.scan import Page, Scan, ViewAction
+from kvstore.codec.scan import Page, Scan, ViewAction, limit_per_partition
 from kvstore.codec.tokens import Cursor, encode_cursor
 from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
 from kvstore.operations.arguments import checked_flag
@@ -234,9 +233,8 @@ class ScanMerger:
         if key_range.separator:
             limit = LEVEL_KEYS_MIN
         elif key_range.limit is not None:
-            # Hashing rarely gives a partition more than three standard deviations above its share.
-            share = min(key_range.limit, _LIMIT_MAX) / len(scanned)
-            limit = min(key_range.limit, ceil(share + 3 * sqrt(share)) + 1)
+            enough = limit_per_partition(min(key_range.limit, _LIMIT_MAX), len(scanned))
+            limit = min(key_range.limit, enough)
         query = Scan(rest.start, rest.end, limit, bytes_max, rest.keys_only, rest.reverse)
         if since.view:
             action = ViewAction.READ if since.revisions else ViewAction.OPEN

@@ -18,7 +18,7 @@ from operator import lt
 from random import Random
 from typing import Final
 
-from kvstore.cluster.ids import GroupId, Index
+from kvstore.cluster.ids import GroupId, Index, PartitionId, group_of
 from kvstore.cluster.levels import MERGED_SCANS
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.read_indexes import ReadIndexes
@@ -126,7 +126,7 @@ class MergedScans(HostPart):
         count, own = len(cluster_map.partitions), self._shared.replicas
         if cluster_map.level < MERGED_SCANS or not 0 < count <= MERGED_PARTITIONS_MAX:
             return False
-        groups = tuple([GroupId(number + 1) for number in range(count)])
+        groups = tuple([group_of(PartitionId(number)) for number in range(count)])
         if all(group in own for group in groups):
             self._groups, self._replicas = groups, [own[group] for group in groups]
             self._states = [each.state for each in self._replicas if each.state is not None]

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import ceil, sqrt
 from typing import Final
 
 from kvstore.codec.merged_page import MERGED_BYTES_MAX, MERGED_KEYS_MAX
-from kvstore.codec.scan import Page, Scan
+from kvstore.codec.scan import Page, Scan, limit_per_partition
 from kvstore.codec.transaction import KEYS_END
 from kvstore.storage.engine.engine import PAGE_S_MAX, Engine, EnginePage
 from kvstore.storage.state.partition_state import PartitionState
@@ -26,9 +25,8 @@ def read_merged(engine: Engine, states: Sequence[PartitionState], scan: Scan) ->
     skipping = _SkippingScans(engine)
     if scan.count or not 0 < scan.limit <= MERGED_KEYS_MAX:
         return _MergedRead(engine, scan, skipping).page(states, 0)
-    # Hashing rarely gives a partition more than three standard deviations above its share.
-    share = scan.limit / len(states)
-    page = _MergedRead(engine, scan, skipping).page(states, ceil(share + 3 * sqrt(share)) + 1)
+    enough = limit_per_partition(scan.limit, len(states))
+    page = _MergedRead(engine, scan, skipping).page(states, enough)
     if page is not None and page.more and len(page.keys) < scan.limit:  # as with a hash tag
         page = _MergedRead(engine, scan, skipping).page(states, scan.limit)
     return None if page is None or (page.more and len(page.keys) < scan.limit) else page
