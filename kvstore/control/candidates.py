@@ -54,8 +54,8 @@ def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
 def _helps_successor(host: Host, peer: ReplicaId, successor: ReplicaId) -> bool:
     """Returns whether `peer` would serve `successor` better than it serves this node.
 
-    That holds if only this node is cut off from `peer`, or if this node's disk or links are so bad
-    that the peer's trouble is the smaller one.
+    That holds if only this node is cut off from `peer`, or if this node's disk, CPU or links are so
+    bad that the peer's trouble is the smaller one.
     """
     links = host.links
     if links.is_cut(links.me, peer):
@@ -67,9 +67,9 @@ def _helps_successor(host: Host, peer: ReplicaId, successor: ReplicaId) -> bool:
         or not host.contacts.can_store_entries(peer, host.config.election_ticks_min)
     ):
         return False
-    if links.is_unfit and not probe.is_unfit:
+    if (links.is_unfit or links.is_short_of_cpu) and not probe.is_unfit:
         # However slow its disk is, the peer confirms reads at once. Either node's vote will do, but
-        # the order to campaign must cross this node's bad link first.
+        # the order to campaign must leave this slow node first.
         peer_votes = _votes_promptly(host, peer, successor, 1)
         return peer_votes or _votes_promptly(host, links.me, successor, 1.5)
     return (

@@ -115,6 +115,7 @@ class FitnessGuard:
         host.links.cpu = self._cpu.figures
         probes = host.links.live_probes.values()
         self._cpu.review([each.cpu for each in probes if each.cpu is not None])
+        host.links.is_short_of_cpu = self._cpu.is_slow
         busy = [
             each
             for each in host.replicas.values()
