@@ -42,6 +42,9 @@ _DEBT_ALLOWED: Final = 2 * _REFUSAL_DEBT
 _DEBT_MAX: Final = 4096
 """Also the debt for a refusal that only an operator can end."""
 _LASTING_REFUSAL: Final = bytes((Fallback.LEASES,))
+_TIMEOUTS: Final = (bytes((Fallback.LEADER_UNCONFIRMED,)), bytes((Fallback.BEHIND,)))
+"""One late peer fails all scans that wait for it, as at the start of a burst. If each of those
+added a debt, the rest of the burst would go to the leaders, which have a third of the capacity."""
 
 
 class MergedScanRoute:
@@ -70,6 +73,8 @@ class MergedScanRoute:
 
     def record_refusal(self, refusal: bytes) -> None:
         """Adds the debt for a merged scan that a node has refused with the result `refusal`."""
+        if refusal in _TIMEOUTS and self._debt > _DEBT_ALLOWED:
+            return
         debt = _DEBT_MAX if refusal == _LASTING_REFUSAL else _REFUSAL_DEBT
         self._debt = min(_DEBT_MAX, self._debt + debt)
 

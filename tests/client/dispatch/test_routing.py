@@ -8,11 +8,12 @@ from random import Random
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.dispatch.routing import Routing
+from kvstore.client.dispatch.routing import MergedScanRoute, Routing
 from kvstore.client.transport import map_refresh as refresh
 from kvstore.cluster.ids import NodeId, PartitionId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
 from kvstore.codec.limits import Limits
+from kvstore.codec.merged_page import Fallback
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2, map_pb2
 from kvstore.net.wire.map import map_to_wire
@@ -348,3 +349,14 @@ def test_known_leaders_survive_a_newer_map_and_hints_with_unknown_ids_are_ignore
     assert routing.routes[1].leader == 2
     routing.avoid_replica(PartitionId(1), ReplicaId(2))
     assert routing.presumed_leader(PartitionId(1)).replica == 3
+
+
+@pytest.mark.parametrize(
+    ("reason", "skipped"),
+    [(Fallback.LEADER_UNCONFIRMED, 31), (Fallback.BEHIND, 31), (Fallback.TOO_LARGE, 575)],
+)
+def test_scans_that_time_out_together_send_only_a_few_listings_to_the_leaders(reason, skipped):
+    route = MergedScanRoute(Random(0))
+    for _ in range(20):
+        route.record_refusal(bytes((reason,)))
+    assert [route.next_partition(4) for _ in range(1000)].count(None) == skipped
