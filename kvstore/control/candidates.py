@@ -42,7 +42,7 @@ def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
             return True
         if links.is_cut(successor, voter):
             return False
-        return voter in lags or _helps_successor(host, voter, successor)
+        return voter in lags or _helps_successor(host, replica, voter, successor)
 
     def can_be_elected(successor: ReplicaId) -> bool:
         configuration = replica.core.configuration
@@ -51,7 +51,7 @@ def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
     return TransferCandidates({peer: lag for peer, lag in lags.items() if can_be_elected(peer)})
 
 
-def _helps_successor(host: Host, peer: ReplicaId, successor: ReplicaId) -> bool:
+def _helps_successor(host: Host, replica: Replica, peer: ReplicaId, successor: ReplicaId) -> bool:
     """Returns whether `peer` would serve `successor` better than it serves this node.
 
     That holds if only this node is cut off from `peer`, or if this node's disk, CPU or links are so
@@ -68,15 +68,29 @@ def _helps_successor(host: Host, peer: ReplicaId, successor: ReplicaId) -> bool:
     ):
         return False
     if (links.is_unfit or links.is_short_of_cpu) and not probe.is_unfit:
-        # However slow its disk is, the peer confirms reads at once. Either node's vote will do, but
-        # the order to campaign must leave this slow node first.
-        peer_votes = _votes_promptly(host, peer, successor, 1)
-        return peer_votes or _votes_promptly(host, links.me, successor, 1.5)
+        # However slow its disk is, the peer confirms reads at once.
+        return _is_elected_promptly(host, replica, successor)
     return (
         _votes_promptly(host, peer, links.me, 1)
         and not _can_vote_in_time(host, links.me)
         and SLOWER_FACTOR * _sync_s(host, peer) < _sync_s(host, links.me)
     )
+
+
+def _is_elected_promptly(host: Host, replica: Replica, successor: ReplicaId) -> bool:
+    """Returns whether a majority of the votes would reach `successor` in time."""
+    links = host.links
+
+    def votes(voter: ReplicaId) -> bool:
+        if voter == links.me:  # the order to campaign must cross this node's link first
+            return _votes_promptly(host, voter, successor, 1.5)
+        return voter == successor or (
+            host.contacts.can_store_entries(voter, host.config.election_ticks_min)
+            and not links.is_cut(successor, voter)
+            and _votes_promptly(host, voter, successor, 1)
+        )
+
+    return is_majority(replica.core.configuration, lambda voter: votes(replica_of(voter)))
 
 
 def _votes_promptly(host: Host, voter: ReplicaId, candidate: ReplicaId, round_trips: float) -> bool:

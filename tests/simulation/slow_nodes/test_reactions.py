@@ -157,6 +157,27 @@ def test_a_slow_disk_keeps_no_leader_on_a_distant_node(sync_s):
     assert (outcome.reads.failed, outcome.reads.latency_s < 0.02) == (0, True)
 
 
+def test_a_slow_disk_keeps_no_leader_on_a_node_that_is_short_of_cpu():
+    faults = (Fault("slow disk", 1, 1.0), Fault("slow CPU", 0, 0.03, after_s=8))
+    outcome = run(Scenario(1, 3, is_busy=True, faults=faults))
+    assert [node.leads for node in outcome.status.nodes[:2]] == [0, 0]
+    assert (outcome.reads.failed, outcome.reads.latency_s < 0.02) == (0, True)
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        Fault("slow CPU", 0, 0.02, after_s=8),
+        pytest.param(Fault("distant link", 0, 0.15, after_s=8), marks=pytest.mark.chaos),
+    ],
+    ids=lambda each: each.kind,
+)
+def test_a_slow_leader_stays_if_the_election_would_need_a_slow_disk(fault):
+    faults = (*(Fault("slow disk", node, 1.9) for node in (1, 2, 3)), fault)
+    reads = run(Scenario(1, 5, is_busy=True, faults=faults, replicas=5)).reads
+    assert (reads.failed, reads.gap_s < TRANSFER_S) == (0, True)
+
+
 @pytest.mark.parametrize(
     "fault", [Fault("slow disk", 0, 0.4), Fault("slow CPU", 0, 0.01)], ids=lambda each: each.kind
 )

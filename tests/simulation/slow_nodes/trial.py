@@ -79,6 +79,7 @@ class Scenario:
     reads: str = "linearizable"
     change: str = ""
     """What the operator does after the last fault: "join", "heavy join", "drain" or nothing."""
+    replicas: int = 3
 
 
 def draw(seed):
@@ -215,10 +216,10 @@ def start_callers(site, scenario, outcome, is_over):
 
 
 def run(scenario, policy="built"):
-    outcome, is_over = Outcome(), False
+    outcome, is_over, zones = Outcome(), False, "abcde"[: scenario.nodes]
     settings = {"partitions": scenario.nodes + 1, "commit_log_segment_bytes": 1 << 20}
     with (
-        an_operator("abcde"[: scenario.nodes], scenario.seed, **settings) as operator,
+        an_operator(zones, scenario.seed, replicas=scenario.replicas, **settings) as operator,
         pytest.MonkeyPatch.context() as patch,
     ):
         site = operator.site
