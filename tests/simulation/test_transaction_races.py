@@ -14,7 +14,8 @@ from kvstore.client.txn.resolve import txn_statuses_of
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.control import intent_resolver
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from tests.simulation.stage import Holds, Program, Stage, a_stage, key_in
+from kvstore.replica import expiry
+from tests.simulation.stage import Holds, Program, Stage, a_stage, key_in, replica_of
 
 FIRST, LAST = key_in(0), key_in(3)
 """A transaction over both prepares in the partition of FIRST, and commits in that of LAST."""
@@ -123,6 +124,36 @@ def test_a_reader_of_an_absent_key_sees_no_state_that_never_existed(
     writer.release()
     stage.result(writing)
     other.run(other.kv.delete(BESIDE_FIRST))
+    with pytest.raises(TransactionConflict):
+        stage.result(confirming)
+
+
+def test_a_reader_sees_no_state_that_never_existed_if_an_expired_key_is_only_hidden(
+    stage: Stage, undecided: list[object], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """FIRST is "old" only until BESIDE_FIRST expires. With a backlog of expiries, the partition's
+    clock hides that key, and the revision stays the same."""
+    monkeypatch.setattr(expiry, "EXPIRED_PER_TICK_MAX", 0)
+    reader, writer, other = stage.program(), stage.program(), stage.program()
+    txn = begin(reader)
+    assert reader.run(txn.get(BESIDE_FIRST)) is None
+    other.run(other.kv.put(BESIDE_FIRST, "present", ttl=2))
+    put_s = stage.cluster.now_s
+    other.run(other.kv.put(FIRST, "old"))
+    assert reader.run(txn.get(FIRST)) == b"old"
+    stage.wait(put_s + 1.82 - stage.cluster.now_s)
+
+    writing = writer.start_until(write_both(writer), has_step(OperationKind.COMMIT))
+    confirming = reader.start(txn.commit())
+    stage.until(lambda: undecided)
+    writer.release()
+    stage.result(writing)
+    assert other.run(other.kv.get(BESIDE_FIRST)) == b"present"
+    state = replica_of(stage.leader(0), 0).state
+    stage.until(lambda: state.get_unexpired([BESIDE_FIRST.encode()]) == [None])
+    assert not confirming.done()
+    expirer = stage.leader(0).host.parts.expirer  # an engine that is behind takes no expiries
+    expirer._keeps_up, expirer._may_propose = lambda: False, False
     with pytest.raises(TransactionConflict):
         stage.result(confirming)
 

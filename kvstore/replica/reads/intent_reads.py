@@ -56,12 +56,12 @@ class IntentReads:
         blocking = blocking_intents(state, request)
         if not blocking or self.check_status is None:
             return False
-        checks = request.intent_checks
-        if checks is not None and request.is_atomic and checks.revision != state.revision:
+        checks, version = request.intent_checks, (state.revision, state.expiry_clock_ms())
+        if checks is not None and request.is_atomic and checks.version != version:
             self._pauses.begin(replica, request)
             checks = None
         if checks is None:
-            checks = request.intent_checks = IntentChecks(state.applied_index, state.revision)
+            checks = request.intent_checks = IntentChecks(state.applied_index, version)
             if request.wants_ttls and len(request.keys) <= state.keys_per_read:
                 with suppress(ResourceExhausted):
                     checks.outline = _outline(state.get_many(request.keys), blocking)

@@ -239,7 +239,7 @@ class PartitionState:
             prefix,
             end,
             scan,
-            expiry_clock_ms=self._expiry_clock_ms(),
+            expiry_clock_ms=self.expiry_clock_ms(),
             locked=self.intents,
             skipped_max=skipped_max,
         )
@@ -258,11 +258,11 @@ class PartitionState:
             term=self.term,
             revision=self.revision,
             clock_ms=self.clock_ms,
-            expiry_clock_ms=self._expiry_clock_ms(),
+            expiry_clock_ms=self.expiry_clock_ms(),
             locked=self.intents.locked_keys(),
         )
 
-    def _expiry_clock_ms(self) -> int:
+    def expiry_clock_ms(self) -> int:
         """Returns the time against which reads must check TTLs, or 0 to skip the checks.
 
         The time is the partition's clock. The checks are needed only while expired keys are
