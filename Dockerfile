@@ -1,7 +1,7 @@
 # Runs one node, or the CLI: `docker run --network … kvstore get …`.
 
 # By default the image has the interpreted build, and takes a minute. --build-arg KVSTORE_FORM=compiled
-# gives 1.3 to 1.7 times the throughput, and adds five minutes whenever the source has changed.
+# gives 1.15 to 1.7 times the throughput, and adds five minutes whenever the source has changed.
 FROM python:3.11 AS build
 ARG KVSTORE_FORM=interpreted
 
