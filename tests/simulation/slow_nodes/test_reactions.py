@@ -7,7 +7,8 @@ stale reads. The test then runs the seed again, in each way that could make a di
 - Compared with the case that leadership is never transferred voluntarily: no more calls may fail,
   the longest gaps in reads and in writes may grow by only 1.5 s, and calls may not be slower.
 - Compared with the case that a slow node always hands over: calls may not be slower, unless the
-  alternative has more failures or longer gaps.
+  alternative has more failures or longer gaps. Nor does this apply if one of three nodes is down:
+  every call then needs the slow node, and the leaders stay by design (`control/candidates.py`).
 - Compared with the case that the node that is short of CPU is killed: session and stale reads may
   not be slower.
 
@@ -69,6 +70,8 @@ def losses_to_doing_nothing(scenario, own):
 def losses_to_always_handing_over(scenario, own):
     """A slow node may keep its leaders only if a handover would gain nothing, or cost an outage."""
     if not (own.status and any(node.unfit_reason and node.leads for node in own.status.nodes)):
+        return {}
+    if scenario.nodes == 3 and any(each.kind in ("stop", "kill") for each in scenario.faults):
         return {}
     eager = run(scenario, "always")
     return delays(own, eager) if max(outages(eager, own).values()) <= 0 else {}
