@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.dispatch import lane
+from kvstore.client.dispatch import lane, routing
 from kvstore.client.sync import direct
 from kvstore.net.http2 import calls
 from tests.client.background import BackgroundCluster, in_background
@@ -37,6 +37,12 @@ async def cluster() -> AsyncIterator[FakeCluster]:
 async def kv(cluster: FakeCluster) -> AsyncIterator[AsyncClient]:
     async with AsyncClient(cluster.endpoints, random=Random(1)) as client:
         yield client
+
+
+@pytest.fixture
+def no_late_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Session and stale reads avoid no replica, even if a garbage collection delays one."""
+    monkeypatch.setattr(routing, "LATE_READ_S_MIN", 60.0)
 
 
 @pytest.fixture

@@ -15,6 +15,8 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import FakeCluster, dispatcher_of
 
+pytestmark = pytest.mark.usefixtures("no_late_reads")
+
 SESSION = kv_pb2.SECTION_KIND_READ_SESSION
 STALE = kv_pb2.SECTION_KIND_READ_STALE
 READ = kv_pb2.SECTION_KIND_READ

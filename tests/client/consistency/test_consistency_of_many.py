@@ -14,6 +14,8 @@ from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import READ_LEVELS, SCAN_LEVELS, FakeCluster
 
+pytestmark = pytest.mark.usefixtures("no_late_reads")
+
 KEYS = [f"key-{number:02}" for number in range(40)]
 LEVELS = ("session", Stale(5.0))
 SESSIONS = (kv_pb2.SECTION_KIND_READ_SESSION, kv_pb2.SECTION_KIND_SCAN_SESSION)
