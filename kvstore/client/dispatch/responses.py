@@ -292,6 +292,8 @@ class Responses(ResponseHandler):
                     queue, section, AttemptFailure(message, RetryVerdict.OVERLOADED), at_once=True
                 )
         elif status == kv_pb2.SECTION_STATUS_BEHIND and self._kind.allows_any_replica:
+            # The replica has first waited for the missing entries, which made the read late.
+            self._routing.record_read(call.replica, self._loop.time() - call.started_s)
             self._on_replica_behind(queue, section, message)
         else:
             verdict = _VERDICTS.get(status, RetryVerdict.UNKNOWN)

@@ -160,6 +160,13 @@ def test_a_slow_disk_keeps_no_leader_on_a_distant_node(sync_s):
     assert (outcome.reads.failed, outcome.reads.latency_s < 0.02) == (0, True)
 
 
+def test_session_reads_avoid_a_replica_that_waits_in_vain_for_its_disk():
+    outcome = run(
+        Scenario(1, 3, is_busy=True, faults=(Fault("slow disk", 2, 1.0),), reads="session")
+    )
+    assert (outcome.reads.failed, outcome.reads.latency_s < 0.02) == (0, True)
+
+
 def test_a_slow_disk_keeps_no_leader_on_a_node_that_is_short_of_cpu():
     faults = (Fault("slow disk", 1, 1.0), Fault("slow CPU", 0, 0.03, after_s=8))
     outcome = run(Scenario(1, 3, is_busy=True, faults=faults))
