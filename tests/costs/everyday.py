@@ -3,7 +3,8 @@
     python -m tests.costs.everyday list-10 lock --files 20    # where the lines of a call go
     python -m tests.costs.everyday --record                   # updates expected.json
 
-The counts repeat exactly. They leave out HTTP/2, RocksDB, asyncio and the kernel.
+The counts repeat exactly in a new process. They leave out HTTP/2, RocksDB, asyncio and the kernel.
+The first listing of a process also fills caches, so record `list-10` for each setup on its own.
 """
 
 # ruff: noqa: T201 - a command
