@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.released import V0_10
 from tests.docker.users_project import DATA, IMAGE, run
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]
 
-RELEASE = "305b061d"
+RELEASE = V0_10.commit
 NAME = f"released{os.getpid()}"
 PIP_SETTINGS = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "PIP_TRUSTED_HOST", "PIP_CERT")
 SETTINGS = ["KVSTORE_NODE_ID=n1", "KVSTORE_INITIAL_NODES=n1=127.0.0.1:7001", "KVSTORE_PARTITIONS=1"]
