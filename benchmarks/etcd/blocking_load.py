@@ -72,6 +72,7 @@ class Caller:
             "lock": lambda: self._lock(self._own),
             "lock-one": lambda: self._lock("lock-one"),
             "put": lambda: kv.put(self._key(), value),
+            "list-or-put": lambda: self._call_either(calls["list-10"], calls["put"]),
             "put-ttl": lambda: kv.put(self._own_key(), value, ttl=7200),
             "fill-clear-10": self._fill_and_clear,
             "put-20": lambda: kv.put_many(dict.fromkeys(self._keys(20), value)),
@@ -79,6 +80,9 @@ class Caller:
             "put-256k": lambda: kv.put(self._own_key(), value),
         }
         return calls[self._run.call]
+
+    def _call_either(self, one: Callable[[], object], other: Callable[[], object]) -> object:
+        return one() if self._below(2) else other()
 
     def _key(self) -> bytes:
         return key_of(self._below(self._run.keys))

@@ -91,6 +91,7 @@ CASES: Final = (
     _everyday("watch", "put a key, and await its event"),
     _everyday("fill-clear-10", "put ten keys, and delete their prefix", "slow"),
     _everyday("put", "put a key"),
+    Case("list-or-put", "half `list-10`, half `put`", "list-or-put", 1, ClientKind.CLIENT, 8),
     _everyday("put-ttl", "put a key with a TTL"),
     _everyday("put-20", "put 20 keys", "slow"),
     Case("put-1", "put, one caller of `Client`", "put", 1, ClientKind.CLIENT),

@@ -52,6 +52,11 @@ func (e *everyday) call(ctx context.Context) error {
 		return e.onTwentyKeys(ctx, func(key string) clientv3.Op { return clientv3.OpGet(key) })
 	case "list-10":
 		return e.read(ctx, 10, e.prefix(1), clientv3.WithPrefix())
+	case "list-or-put":
+		if e.random.Intn(2) == 0 {
+			return e.put(ctx, keyOf(e.random.Intn(e.keys)), e.value)
+		}
+		return e.read(ctx, 10, e.prefix(1), clientv3.WithPrefix())
 	case "page-50":
 		start := keyOf(e.random.Intn(e.keys - 50))
 		return e.read(ctx, 50, start, clientv3.WithRange(keyOf(e.keys)), clientv3.WithLimit(50))
