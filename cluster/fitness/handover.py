@@ -3,7 +3,8 @@
 A group keeps its slow leader unless its fit voters are a majority, because the election and every
 write would wait for a slow node anyway. A voter whose syncs take over half the minimum election
 timeout cannot vote in time, and never counts as fit. If that voter is the leader, voters with far
-smaller problems do count. So does a slow disk if the leader has bad links: reads need no disk.
+smaller problems do count. If the leader has bad links or is short of CPU, every voter counts that
+keeps up. In each case, a majority must also be able to vote in time (control/candidates.py).
 
 A leader that is cut off from a voter relies on what the other voters hear from it. If that voter
 cannot receive from them, the handover can stop reads for some seconds.

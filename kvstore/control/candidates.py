@@ -1,15 +1,17 @@
 """Finds the voters that could take over a group from its leader, and that could elect one.
 
-A leader that is still able to lead hands over only if the fit voters are a majority. That also
-holds for the return to a preferred leader. An election that needs a slow disk stops reads for many
-seconds, although reads need no disk.
+A leader that is still able to lead hands over only if a majority can vote in time. That also holds
+for the return to a preferred leader. An election that needs a slow disk or a lossy link stops reads
+for many seconds.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from kvstore.cluster.fitness.bad_links import STALLED_PERIODS_MIN
 from kvstore.cluster.fitness.slow_disk import SLOWER_FACTOR
-from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, replica_of
+from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, ReplicaId, replica_of
 from kvstore.cluster.partition.placement import TransferCandidates
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.replica.host import Host
@@ -28,30 +30,34 @@ def transfer_candidates(host: Host, replica: Replica) -> TransferCandidates:
 def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
     """Returns the voters that may take over from the leader `replica` if it could also stay.
 
-    A candidate must reach a majority of fit voters. Otherwise the election would wait for a slow
-    voter while nobody serves reads, and every later write would wait for that voter too. A voter
-    that cannot take over may still count towards that majority (`_helps_successor`).
+    A candidate needs two majorities. One must vote in time, because nobody serves reads during the
+    election. The other must be fit, or at least serve the candidate better than it serves this node
+    (`_helps_successor`), because otherwise the handover would gain nothing.
     """
     lags, links = _fit_lags(host, replica, _willing_lags(host, replica)), host.links
-    is_fit = host.contacts.is_fit_to_lead(links.me) and _can_vote_in_time(host, links.me)
 
-    def counts(voter: ReplicaId, successor: ReplicaId) -> bool:
+    def votes(voter: ReplicaId, successor: ReplicaId) -> bool:
+        return voter in lags or _votes_promptly(host, voter, successor)
+
+    def serves(voter: ReplicaId, successor: ReplicaId) -> bool:
         if voter == links.me:
-            return is_fit
-        if voter == successor:
-            return True
-        if links.is_cut(successor, voter):
-            return False
-        return voter in lags or _helps_successor(host, replica, voter, successor)
+            return host.contacts.is_fit_to_lead(voter) and _can_vote_in_time(host, voter)
+        return voter in lags or _helps_successor(host, voter, successor)
 
-    def can_be_elected(successor: ReplicaId) -> bool:
-        configuration = replica.core.configuration
-        return is_majority(configuration, lambda voter: counts(replica_of(voter), successor))
+    def has_majority(successor: ReplicaId, counts: Callable[[ReplicaId, ReplicaId], bool]) -> bool:
+        def supports(member: MemberId) -> bool:
+            voter = replica_of(member)
+            return voter == successor or (
+                not links.is_cut(successor, voter) and counts(voter, successor)
+            )
 
-    return TransferCandidates({peer: lag for peer, lag in lags.items() if can_be_elected(peer)})
+        return is_majority(replica.core.configuration, supports)
+
+    ready = [peer for peer in lags if has_majority(peer, votes) and has_majority(peer, serves)]
+    return TransferCandidates({peer: lags[peer] for peer in ready})
 
 
-def _helps_successor(host: Host, replica: Replica, peer: ReplicaId, successor: ReplicaId) -> bool:
+def _helps_successor(host: Host, peer: ReplicaId, successor: ReplicaId) -> bool:
     """Returns whether `peer` would serve `successor` better than it serves this node.
 
     That holds if only this node is cut off from `peer`, or if this node's disk, CPU or links are so
@@ -61,48 +67,35 @@ def _helps_successor(host: Host, replica: Replica, peer: ReplicaId, successor: R
     if links.is_cut(links.me, peer):
         return links.still_reaches(successor, peer)
     probe = links.last_probe(peer)
-    if (
-        probe is None
-        or probe.has_backlog
-        or not host.contacts.can_store_entries(peer, host.config.election_ticks_min)
-    ):
+    if probe is None or probe.has_backlog or not _can_store_entries(host, peer):
         return False
-    if (links.is_unfit or links.is_short_of_cpu) and not probe.is_unfit:
-        # However slow its disk is, the peer confirms reads at once.
-        return _is_elected_promptly(host, replica, successor)
-    return (
-        _votes_promptly(host, peer, links.me, 1)
-        and not _can_vote_in_time(host, links.me)
-        and SLOWER_FACTOR * _sync_s(host, peer) < _sync_s(host, links.me)
-    )
+    if links.is_unfit or links.is_short_of_cpu:
+        return True  # even a peer with a slow disk confirms reads at once
+    is_much_faster = SLOWER_FACTOR * _sync_s(host, peer) < _sync_s(host, links.me)
+    return is_much_faster and not _can_vote_in_time(host, links.me)
 
 
-def _is_elected_promptly(host: Host, replica: Replica, successor: ReplicaId) -> bool:
-    """Returns whether a majority of the votes would reach `successor` in time."""
+def _votes_promptly(host: Host, voter: ReplicaId, candidate: ReplicaId) -> bool:
+    """Returns whether the disk and the link of `voter` let its vote reach `candidate` in time."""
     links = host.links
-
-    def votes(voter: ReplicaId) -> bool:
-        if voter == links.me:  # the order to campaign must cross this node's link first
-            return _votes_promptly(host, voter, successor, 1.5)
-        return voter == successor or (
-            host.contacts.can_store_entries(voter, host.config.election_ticks_min)
-            and not links.is_cut(successor, voter)
-            and _votes_promptly(host, voter, successor, 1)
-        )
-
-    return is_majority(replica.core.configuration, lambda voter: votes(replica_of(voter)))
-
-
-def _votes_promptly(host: Host, voter: ReplicaId, candidate: ReplicaId, round_trips: float) -> bool:
-    """Returns whether the disk of `voter`, and so many `round_trips` over its link, let its vote
-    reach `candidate` in time."""
-    links = host.links
+    if voter == links.me:
+        round_trips = 1.5  # the order to campaign must cross this node's link first
+    elif links.is_cut(links.me, voter):
+        return links.still_reaches(candidate, voter)
+    elif _can_store_entries(host, voter):
+        round_trips = 1.0
+    else:
+        return False
     link, back = links.figures(candidate, voter), links.figures(voter, candidate)
     travel_s = round_trips * max(link.round_trip_s, back.round_trip_s)
     return (
-        link.stalled_s < STALLED_PERIODS_MIN * links.period_s
+        max(link.stalled_s, back.stalled_s) < STALLED_PERIODS_MIN * links.period_s
         and travel_s + 2 * _sync_s(host, voter) < links.period_s
     )
+
+
+def _can_store_entries(host: Host, peer: ReplicaId) -> bool:
+    return host.contacts.can_store_entries(peer, host.config.election_ticks_min)
 
 
 def _can_vote_in_time(host: Host, node: ReplicaId) -> bool:

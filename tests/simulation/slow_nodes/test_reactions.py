@@ -7,8 +7,9 @@ stale reads. The test then runs the seed again, in each way that could make a di
 - Compared with the case that leadership is never transferred voluntarily: no more calls may fail,
   the longest gaps in reads and in writes may grow by only 1.5 s, and calls may not be slower.
 - Compared with the case that a slow node always hands over: calls may not be slower, unless the
-  alternative has more failures or longer gaps. Nor does this apply if one of three nodes is down:
-  every call then needs the slow node, and the leaders stay by design (`control/candidates.py`).
+  alternative has more failures or longer gaps. This does not apply if one of three nodes is down,
+  or if the votes of two nodes may come too late. The leaders then stay by design, although a lucky
+  election would make calls faster (`control/candidates.py`).
 - Compared with the case that the node that is short of CPU is killed: session and stale reads may
   not be slower.
 
@@ -72,6 +73,8 @@ def losses_to_always_handing_over(scenario, own):
     if not (own.status and any(node.unfit_reason and node.leads for node in own.status.nodes)):
         return {}
     if scenario.nodes == 3 and any(each.kind in ("stop", "kill") for each in scenario.faults):
+        return {}
+    if len({each.node for each in scenario.faults if each.delays_votes}) > 1:
         return {}
     eager = run(scenario, "always")
     return delays(own, eager) if max(outages(eager, own).values()) <= 0 else {}
@@ -195,3 +198,15 @@ def test_the_reaction_to_a_single_fault_serves_more_writes(fault):
     scenario = Scenario(1, 3, is_busy=True, faults=(fault,))
     reacting, passive = run(scenario), run(scenario, "never")
     assert reacting.writes.served > 1.1 * passive.writes.served
+
+
+def test_no_leader_returns_over_a_lossy_link_while_the_third_voter_is_down():
+    faults = (Fault("kill", 1), Fault("lossy link", 0, 0.2, after_s=3))
+    assert run(Scenario(1, 3, is_busy=True, faults=faults)).handovers == []
+
+
+def test_leaders_leave_a_distant_node_although_another_voter_is_distant_too():
+    faults = (Fault("distant link", 1, 0.15), Fault("distant link", 2, 0.25, after_s=3))
+    outcome = run(Scenario(1, 5, is_busy=True, faults=faults))
+    assert [node.leads for node in outcome.status.nodes[1:3]] == [0, 0]
+    assert (outcome.reads.failed, outcome.writes.failed) == (0, 0)
