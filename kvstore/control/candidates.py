@@ -37,6 +37,8 @@ def voluntary_candidates(host: Host, replica: Replica) -> TransferCandidates:
     lags, links = _fit_lags(host, replica, _willing_lags(host, replica)), host.links
 
     def votes(voter: ReplicaId, successor: ReplicaId) -> bool:
+        if voter == links.me and _is_gathered_on(host, successor) and serves(voter, successor):
+            return True  # the operator has asked for this election, however bad the link is
         return voter in lags or _votes_promptly(host, voter, successor)
 
     def serves(voter: ReplicaId, successor: ReplicaId) -> bool:
@@ -92,6 +94,14 @@ def _votes_promptly(host: Host, voter: ReplicaId, candidate: ReplicaId) -> bool:
         max(link.stalled_s, back.stalled_s) < STALLED_PERIODS_MIN * links.period_s
         and travel_s + 2 * _sync_s(host, voter) < links.period_s
     )
+
+
+def _is_gathered_on(host: Host, node: ReplicaId) -> bool:
+    """Returns whether `kvstore leaders gather` has named `node` or its zone."""
+    cluster_map = host.meta.map
+    if cluster_map is None or not cluster_map.gathered_on:
+        return False
+    return node in cluster_map.replicas_named(cluster_map.gathered_on)
 
 
 def _can_store_entries(host: Host, peer: ReplicaId) -> bool:

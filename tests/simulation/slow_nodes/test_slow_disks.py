@@ -164,6 +164,14 @@ def test_a_gather_that_waits_for_slow_disks_says_so():
         assert "leaders have not moved yet: a sync of n2 took 350 ms" in message
 
 
+def test_a_gather_moves_the_leaders_even_if_their_votes_must_cross_a_long_link():
+    with an_operator("ab", replicas=2) as operator:
+        operator.settle()
+        Fault("distant link", 0, 0.21).inject(operator.site)
+        operator.site.wait(12)
+        assert not operator.admin.run(operator.kv.gather_leaders("n2", timeout_s=25)).unsettled
+
+
 def test_an_idle_disk_that_hangs_is_found_by_the_question():
     with an_operator("abc") as operator:
         operator.settle()
