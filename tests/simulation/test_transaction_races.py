@@ -128,34 +128,61 @@ def test_a_reader_of_an_absent_key_sees_no_state_that_never_existed(
         stage.result(confirming)
 
 
-def test_a_reader_sees_no_state_that_never_existed_if_an_expired_key_is_only_hidden(
-    stage: Stage, undecided: list[object], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """FIRST is "old" only until BESIDE_FIRST expires. With a backlog of expiries, the partition's
-    clock hides that key, and the revision stays the same."""
+@pytest.fixture
+def read_across_an_expiry(stage, undecided, monkeypatch):
+    """Returns a function that runs a read while FIRST changes from "old" to "new", after which
+    BESIDE_FIRST expires. With a backlog of expiries, the partition's clock hides that key, and the
+    revision stays the same."""
     monkeypatch.setattr(expiry, "EXPIRED_PER_TICK_MAX", 0)
-    reader, writer, other = stage.program(), stage.program(), stage.program()
+    writer, other = stage.program(), stage.program()
+
+    def run(start_reading, while_old=lambda: None):
+        other.run(other.kv.put(BESIDE_FIRST, "present", ttl=2))
+        put_s = stage.cluster.now_s
+        other.run(other.kv.put(FIRST, "old"))
+        while_old()
+        stage.wait(put_s + 1.82 - stage.cluster.now_s)
+
+        writing = writer.start_until(write_both(writer), has_step(OperationKind.COMMIT))
+        reading = start_reading()
+        stage.until(lambda: undecided)
+        writer.release()
+        stage.result(writing)
+        assert other.run(other.kv.get(BESIDE_FIRST)) == b"present"
+        state = replica_of(stage.leader(0), 0).state
+        stage.until(lambda: state.get_unexpired([BESIDE_FIRST.encode()]) == [None])
+        assert not reading.done()
+        expirer = stage.leader(0).host.parts.expirer  # an engine that is behind takes no expiries
+        expirer._keeps_up, expirer._may_propose = lambda: False, False
+        return stage.result(reading)
+
+    return run
+
+
+def test_a_reader_sees_no_state_that_never_existed_if_an_expired_key_is_only_hidden(
+    stage, read_across_an_expiry
+):
+    reader = stage.program()
     txn = begin(reader)
     assert reader.run(txn.get(BESIDE_FIRST)) is None
-    other.run(other.kv.put(BESIDE_FIRST, "present", ttl=2))
-    put_s = stage.cluster.now_s
-    other.run(other.kv.put(FIRST, "old"))
-    assert reader.run(txn.get(FIRST)) == b"old"
-    stage.wait(put_s + 1.82 - stage.cluster.now_s)
 
-    writing = writer.start_until(write_both(writer), has_step(OperationKind.COMMIT))
-    confirming = reader.start(txn.commit())
-    stage.until(lambda: undecided)
-    writer.release()
-    stage.result(writing)
-    assert other.run(other.kv.get(BESIDE_FIRST)) == b"present"
-    state = replica_of(stage.leader(0), 0).state
-    stage.until(lambda: state.get_unexpired([BESIDE_FIRST.encode()]) == [None])
-    assert not confirming.done()
-    expirer = stage.leader(0).host.parts.expirer  # an engine that is behind takes no expiries
-    expirer._keeps_up, expirer._may_propose = lambda: False, False
+    def read_first():
+        assert reader.run(txn.get(FIRST)) == b"old"
+
     with pytest.raises(TransactionConflict):
-        stage.result(confirming)
+        read_across_an_expiry(lambda: reader.start(txn.commit()), read_first)
+
+
+def test_a_scan_shows_no_state_that_never_existed_if_an_expired_key_is_only_hidden(
+    stage, read_across_an_expiry
+):
+    reader = stage.program()
+
+    async def scan():
+        return {key.decode(): value async for key, value in reader.kv.scan()}
+
+    rows = read_across_an_expiry(lambda: reader.start(scan()))
+    assert (rows[FIRST], rows.get(BESIDE_FIRST)) == (b"new", None)
 
 
 def test_a_large_reader_of_one_partition_needs_no_other_partition(stage: Stage) -> None:
