@@ -62,12 +62,13 @@ def add_undo(parser: Parser) -> None:
     --until, ALL changes of the keys since then are taken back.
 
     The command shows its plan, asks, and commits one transaction. If it is interrupted, run it
-    again. Each key gets its old value, with the TTL that it would have left. A key that was new, or
-    would have expired by now, is deleted. Locks and pub/sub messages are skipped.
+    again. Each key gets back its old value and its old expiry time. A key that was new, or would
+    have expired by now, is deleted. Locks and pub/sub messages are skipped.
 
-    In doubt, undo leaves a key as it is, and the last line says "partly undone". A key with a TTL
-    is deleted only with --delete-expiring. A TTL that may have been renewed stays. If any other key
-    to undo was written again later, nothing is changed, and the exit code is 6.
+    When in doubt, undo leaves a key as it is, and the last line says "partly undone". A key with a
+    TTL is deleted only with --delete-expiring. A key keeps its current TTL if an application may
+    have renewed it. Otherwise, if any key to undo was written again later, nothing is changed, and
+    the exit code is 6.
 
     Beside an application that keeps writing the keys, a large undo may never commit. Then give
     --skip-changed --in-batches. Readers see a half-undone state while such an undo runs.

@@ -257,13 +257,13 @@ def test_refusals_lead_to_the_list_of_intact_times(model, command, undo):
 @pytest.mark.parametrize(
     "rule",
     [
-        "Each key gets its old value, with the TTL that it would have left.",
+        "Each key gets back its old value and its old expiry time.",
         "A key that was new, or would have expired by now, is deleted.",
         "Locks and pub/sub messages are skipped.",
-        "In doubt, undo leaves a key as it is, and the last line says partly undone",
+        "When in doubt, undo leaves a key as it is, and the last line says partly undone",
         "A key with a TTL is deleted only with --delete-expiring.",
-        "A TTL that may have been renewed stays.",
-        "If any other key to undo was written again later, nothing is changed",
+        "A key keeps its current TTL if an application may have renewed it.",
+        "Otherwise, if any key to undo was written again later, nothing is changed",
         "The plan warns if it may undo writes from outside the given times",
     ],
 )
