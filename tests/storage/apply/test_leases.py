@@ -19,6 +19,7 @@ from kvstore.codec.steps import (
     encode_renew,
 )
 from kvstore.errors import Unavailable
+from kvstore.proof.simulation.limits import _LOWERED_LIMITS
 from kvstore.security.access import Rights
 from kvstore.service.auth.key_checks import OperationsDenied, require_write_permission
 from kvstore.service.kv.validate import check_command
@@ -88,6 +89,14 @@ def test_leases_leave_room_for_decisions(primary, monkeypatch):
     monkeypatch.setattr(two_phase, "TXN_STATUSES_MAX", 2)
     assert [primary.renew(0), primary.renew(0, name=U)] == [DONE, StepStatus.FULL]
     assert primary.commit(put(K, b"new"), name=U).status is DONE
+
+
+def test_the_simulators_smallest_table_has_room_beside_the_floor_and_a_lease(primary, monkeypatch):
+    (limits,) = [values for _, name, values in _LOWERED_LIMITS if name == "TXN_STATUSES_MAX"]
+    monkeypatch.setattr(two_phase, "TXN_STATUSES_MAX", min(limits))
+    primary.renew(0)
+    primary.forget(bytes(16), primary.abort(bytes(16)).number)
+    assert primary.commit(put(K, b"new"), name=U, ticket=1 << 40).status is DONE
 
 
 def test_leases_cannot_fill_the_table_by_evicting_aborts(primary, monkeypatch):
