@@ -157,4 +157,4 @@ def test_one_partition_is_led_by_a_node_with_no_more_callers_than_others(tmp_pat
 
 def test_valkey_is_compared_only_where_its_writes_do_not_wait_for_a_timer() -> None:
     without = [case for case in CASES if not case.suits_valkey]
-    assert without == chosen("everyday,batch-64,put-1,get-1")
+    assert without == chosen("everyday,list-or-put,batch-64,put-1,get-1")
