@@ -90,10 +90,10 @@ def _votes_promptly(host: Host, voter: ReplicaId, candidate: ReplicaId) -> bool:
         return False
     link, back = links.figures(candidate, voter), links.figures(voter, candidate)
     travel_s = round_trips * max(link.round_trip_s, back.round_trip_s)
-    timeout_s = links.period_s - links.tick_s  # the first tick of a timeout may come at once
+    margin_s = max(2 * _sync_s(host, voter), links.tick_s)  # a timeout may end one tick early
     return (
         max(link.stalled_s, back.stalled_s) < STALLED_PERIODS_MIN * links.period_s
-        and travel_s + 2 * _sync_s(host, voter) < timeout_s
+        and travel_s + margin_s < links.period_s
     )
 
 

@@ -212,3 +212,9 @@ def test_leaders_leave_a_distant_node_although_another_voter_is_distant_too():
     outcome = run(Scenario(1, 5, is_busy=True, faults=faults))
     assert [node.leads for node in outcome.status.nodes[1:3]] == [0, 0]
     assert (outcome.reads.failed, outcome.writes.failed) == (0, 0)
+
+
+def test_leaders_leave_a_very_slow_disk_if_another_disk_only_just_votes_in_time():
+    faults = (Fault("slow disk", 0, 0.28), Fault("slow disk", 1, 1.9, after_s=20))
+    outcome = run(Scenario(84, 3, is_busy=True, faults=faults))
+    assert (outcome.status.nodes[1].leads, outcome.reads.failed) == (0, 0)
