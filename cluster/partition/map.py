@@ -64,7 +64,7 @@ class NodeInfo:
 
     def __post_init__(self) -> None:
         _check_number("replica", self.replica, 1, REPLICA_MAX)
-        _check_number("life", self.incarnation, 0, _U64_MAX)
+        _check_number("incarnation", self.incarnation, 0, _U64_MAX)
         _check_number("weight", self.weight, 1, WEIGHT_MAX)
         _check_name("node_id", self.node_id)
         _check_name("address", self.address)

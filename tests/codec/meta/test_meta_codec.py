@@ -313,7 +313,7 @@ def test_the_error_names_an_unknown_field_of_a_command(path: tuple[str | int, ..
         (("format",), 4, "map.format 4 is not known here; 2 and 3 are"),
         (("next_replica",), 0, "map.next_replica is 0; it must be 1 or more"),
         (("next_replica",), 4, "map: next_replica is 4; it must be 5"),
-        (("nodes", 1, "life"), -1, "map.nodes[1]: life is -1"),
+        (("nodes", 1, "life"), -1, "map.nodes[1]: incarnation is -1"),
         (("partitions", 0, "founders"), [], "map.partitions[0].founders is empty"),
         (("partitions", 0, "founders"), [6], "map: partition 0: founder is 6; it must be 1 to 5"),
         (("nodes", 1, "replica"), 0, "map.nodes[1]: replica is 0"),
