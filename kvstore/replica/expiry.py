@@ -31,17 +31,17 @@ from kvstore.codec.command import (
 )
 from kvstore.codec.record import HEADER_BYTES, is_expired, record_expiry_ms, with_time_left
 from kvstore.codec.steps import keys_of
+from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.allowance import TickAllowance
 from kvstore.replica.part import HostPart
+from kvstore.replica.pending_ttls import KeyExpiry, PendingTtls, prepared_expiries
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest
 from kvstore.replica.reservations import Reservations
 from kvstore.replica.space import Space
 from kvstore.storage.state.expiry import unexpired_records
-
-KeyExpiry = tuple[bytes, int]
-"""A key and its expiry time."""
+from kvstore.storage.state.partition_state import PartitionState
 
 EXPIRED_PER_TICK_MAX: Final = 256
 """The number of keys that a node expires per tick. Partitions take turns, each with one expiry
@@ -93,12 +93,14 @@ class KeyExpirer(HostPart):
         self._keeps_up = keeps_up
         self._allowance = TickAllowance(shared.stores.engine)
         self._space = shared.space
+        self._headers = shared.stores.headers
         self._reservations = reservations
         self._replicas = shared.replicas
         self._monotonic_s = shared.monotonic_s
         self._scheduler = shared.scheduler
         self._admission = shared.admission
         self._leader_terms: dict[GroupId, _TermExpiries] = {}
+        self._pending: dict[GroupId, PendingTtls] = {}
         self._late_ms = 0
         """How long the most overdue key of the last tick had waited for removal."""
         self._may_propose = True
@@ -168,13 +170,14 @@ class KeyExpirer(HostPart):
     def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed."""
         self._leader_terms.pop(group, None)
+        self._pending.pop(group, None)
 
     # Client requests
 
-    def checks_ttls(self, replica: Replica, command: bytes) -> bool:
-        """Returns whether `prepare_command` would now read the records of the keys of `command`."""
+    def checks_ttls(self, replica: Replica) -> bool:
+        """Returns whether `prepare_command` would now look up the TTLs of a command's keys."""
         state = replica.state
-        if state is None or state.expiries.is_empty or not reads_keys(command):
+        if state is None or state.expiries.is_empty:
             return False
         return state.expiries.may_be_due(self.clock_ms(replica))
 
@@ -182,22 +185,50 @@ class KeyExpirer(HostPart):
         """Returns `command` ready to be proposed: stamped with the partition's clock if it needs
         the time.
 
-        If the command depends on keys whose TTL has passed, first proposes their expiry. Raises
+        If the command uses keys whose TTL has passed, first proposes their expiry. Raises
         ProposalRefused.
         """
         state = replica.state
-        if state is not None and not state.expiries.is_empty and reads_keys(command):
-            self._expire_before(replica, command)
-        return (
-            with_clock(command, self._leader_term(replica).clock_ms)
-            if is_timed(command)
-            else command
-        )
-
-    def _expire_before(self, replica: Replica, command: bytes) -> None:
-        state = replica.state
         if state is None:
-            return
+            return command
+        has_ttls = not state.expiries.is_empty
+        is_new_leader = state.term != replica.core.term
+        if has_ttls or is_new_leader or replica.group in self._pending or len(state.intents):
+            if not reads_keys(command):
+                self._expire_before_puts(replica, state, command)
+            elif has_ttls:
+                self._expire_before(replica, state, command)
+        if not is_timed(command):
+            return command
+        clock_ms, pending = self._leader_term(replica).clock_ms, self._pending.get(replica.group)
+        if pending is None:
+            pending = self._pending[replica.group] = PendingTtls()
+        pending.add(replica.core.last_index + 1, clock_ms, command)
+        return with_clock(command, clock_ms)
+
+    def _expire_before_puts(self, replica: Replica, state: PartitionState, command: bytes) -> None:
+        """Proposes the expiry of the expired keys that a command of plain puts replaces.
+
+        The puts would otherwise continue these keys' versions, and no watch would see the expiry.
+        """
+        log, following = replica.log, Index(state.applied_index + 1)
+        is_behind = state.term != replica.core.term and following <= log.last_index()
+        if is_behind and log.term(following) != replica.core.term:
+            raise ProposalRefused("the leader has not yet applied the entries of earlier terms")
+        keys, clock_ms = decode_command(command).keys, self._leader_term(replica).clock_ms
+        expiries = prepared_expiries(state.intents, keys) if len(state.intents) else []
+        if (pending := self._pending.get(replica.group)) is not None:
+            pending.drop_through(state.applied_index)
+            expiries += pending.expiries_of(keys)
+        if state.expiries.may_be_due(clock_ms):
+            try:  # applying the puts needs the same headers, and then finds them cached
+                expiries += self._headers.expiries_of(state.engine, state.data_prefix, keys)
+            except ResourceExhausted as problem:
+                raise ProposalRefused(str(problem)) from problem
+        if due := [each for each in expiries if each[1] <= clock_ms]:
+            self._propose_expiry(replica, due, clock_ms)
+
+    def _expire_before(self, replica: Replica, state: PartitionState, command: bytes) -> None:
         if state.term != replica.core.term:
             # Earlier leaders may have committed later times, at which more keys have expired.
             raise ProposalRefused("the leader has not yet applied an entry of its own term")
@@ -276,6 +307,7 @@ class KeyExpirer(HostPart):
         budget = EXPIRED_PER_TICK_MAX * (1 + min(self._late_ms // LATE_MS, _LATE_MAX))
         self._late_ms = 0
         self._allowance.renew()
+        self._drop_applied_commands()
         early: list[Replica] = []
         logs_clock = False
         for position, replica in enumerate(replicas[first:] + replicas[:first], first):
@@ -312,6 +344,13 @@ class KeyExpirer(HostPart):
             budget -= len(due)
         if logs_clock:
             self._log_clocks(early[:_EARLY_CLOCKS_MAX])
+
+    def _drop_applied_commands(self) -> None:
+        for group, pending in list(self._pending.items()):
+            replica = self._replicas[group]
+            pending.drop_through(replica.core.applied)
+            if not pending.entries or not replica.is_leader:
+                del self._pending[group]
 
     def _log_clocks(self, replicas: list[Replica]) -> None:
         for replica in replicas:

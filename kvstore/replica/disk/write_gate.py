@@ -45,7 +45,7 @@ class WriteGate:
         self,
         shared: HostContext,
         prefetcher: Prefetcher,
-        checks_ttls: Callable[[Replica, bytes], bool],
+        checks_ttls: Callable[[Replica], bool],
     ) -> None:
         """`checks_ttls` returns whether the leader reads a command's records to propose it."""
         self._engine = shared.stores.engine
@@ -62,9 +62,7 @@ class WriteGate:
         state, first = replica.state, replica.waiting_writes[0]
         if state is None or first.is_prefetched:
             return False
-        if not first.waits_for_disk and (
-            self._engine.is_disk_slow or self._checks_ttls(replica, first.command)
-        ):
+        if not first.waits_for_disk and (self._engine.is_disk_slow or self._checks_ttls(replica)):
             self._read_ahead(state, replica.waiting_writes)
         return first.waits_for_disk
 

@@ -149,6 +149,18 @@ class HeaderCache:
             self.forget(keys)
             raise
 
+    def expiries_of(
+        self, engine: Engine, prefix: bytes, keys: list[bytes]
+    ) -> list[tuple[bytes, int]]:
+        """Returns those of `keys` that have a TTL, with their expiry times, and caches all their
+        headers. `prefix` turns a key into an engine key. Call this only between batches."""
+        full = [prefix + key for key in keys]
+        self.read(engine, self.load(full))
+        young = self.young
+        found = [(keys[at], ms) for at, key in enumerate(full) if (ms := young[key] >> 134)]
+        self.trim()
+        return found
+
     def trim(self) -> None:
         """Evicts the older of the cache's two generations if the newer one is full.
 
