@@ -21,7 +21,14 @@ from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
 from kvstore.replica.reads.write_pauses import WritePauses
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import IntentChecks, ReadRequest, SessionRead, StaleRead
+from kvstore.replica.requests import (
+    IntentChecks,
+    ReadRequest,
+    SectionResult,
+    SectionStatus,
+    SessionRead,
+    StaleRead,
+)
 from kvstore.storage.state.intents import Intent
 from kvstore.storage.state.partition_state import PartitionState
 
@@ -47,16 +54,22 @@ class IntentReads:
     ) -> bool:
         """Defers `request` if it must first learn whether a prepared transaction has committed.
 
-        Returns whether the request was deferred.
+        Returns whether the request was deferred or refused.
 
         Enforces invariant T6 of docs/internals/protocols.md.
         """
         if request.view is not None:
             return False  # it reads from a view opened earlier
         blocking = blocking_intents(state, request)
-        if not blocking or self.check_status is None:
+        if not blocking:
             return False
-        checks, version = request.intent_checks, (state.revision, state.expiry_clock_ms())
+        if self.check_status is None:
+            detail = "a transaction holds a key, and this node cannot ask for its outcome now"
+            request.settle(SectionResult(SectionStatus.UNAVAILABLE, detail=detail))
+            return True
+        # Any entry may hide an expired key, by advancing the clock or by releasing a lock.
+        version = state.revision, state.applied_index if state.expiry_clock_ms() else 0
+        checks = request.intent_checks
         if checks is not None and request.is_atomic and checks.version != version:
             self._pauses.begin(replica, request)
             checks = None

@@ -8,6 +8,7 @@ import pytest
 
 from kvstore.cluster.ids import Index, replica_of
 from kvstore.cluster.raft.messages import AppendResponse
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind
 from kvstore.codec.read_level import split_bound
 from kvstore.codec.record import record_value
@@ -177,3 +178,27 @@ def test_an_earlier_resolve_does_not_confirm_the_leadership_after_a_status_check
     world.run()
     assert world.replica.core.applied == resolved_at
     assert found.status is not SectionStatus.OK
+
+
+@pytest.mark.parametrize("query", [PAGE, VIEW], ids=["page", "view"])
+@pytest.mark.parametrize(
+    "lock", [(OperationKind.GET, b"lease", b""), put(b"lease", b"")], ids=["shared", "exclusive"]
+)
+def test_a_scan_notices_that_the_end_of_a_lock_has_hidden_an_expired_key(world, query, lock):
+    change = encode_change(Mutation(Action.PUT, b"held", ttl_ms=1))
+    world.do((OperationKind.CHANGE, b"lease", change))
+    world.step(prepare(b"U", lock))
+    world.tick(3)
+    scanned = scan(world, query)
+    world.step(resolve(b"U"))  # T has committed before this, but after its primary responded:
+    for name in list(world.status_requests):
+        world.report_txn_status(name, committed=False)
+    assert scanned.status is None
+    world.report_txn_status(b"T", committed=True)
+    assert rows(scanned.response.result) == {b"data": b"new"}
+
+
+def test_a_node_that_cannot_ask_for_a_status_refuses_to_read_a_locked_key(world):
+    world.host.parts.intent_reads.check_status = None
+    read = world.read(lambda reply: ReadRequest(reply, 0, [b"data"]))
+    assert read.status is SectionStatus.UNAVAILABLE
