@@ -167,6 +167,7 @@ class PlainCalls:
             succeeded=result.succeeded,
             results=result_messages(then if result.succeeded else otherwise, result.results),
             receipt=receipt_message(receipts[-1]) if receipts else None,
+            receipts=map(receipt_message, receipts),
         )
 
     # --- ranges
