@@ -181,9 +181,9 @@ class BlockingCalls:
         If only one thread is making calls, that thread sends the write to the node itself.
         Otherwise the write goes through the event loop.
         """
-        now_s = time.monotonic()
+        now_s, is_nested = time.monotonic(), self._sockets.is_held_here()
         try:
-            if receipts is None and self._try_claim_sockets(now_s):
+            if receipts is None and not is_nested and self._try_claim_sockets(now_s):
                 try:
                     return self._write_directly(code, key, argument, deadline_s)
                 finally:
@@ -191,7 +191,8 @@ class BlockingCalls:
         except NotExecuted:
             pass
         except BaseException:  # as in `_read_directly`
-            self._sockets.release_if_held()
+            if not is_nested:
+                self._sockets.release_if_held()
             raise
         return self._run_on_loop(
             partial(self._dispatcher.write, code, key, argument, deadline_s, receipts), deadline_s
@@ -214,6 +215,8 @@ class BlockingCalls:
         Returns a future that has the result, or None if the event loop must do the read.
         """
         sockets = self._sockets
+        if sockets.is_held_here():
+            return None
         try:
             if self._try_claim_sockets(time.monotonic()):
                 try:

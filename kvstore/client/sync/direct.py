@@ -92,6 +92,8 @@ class DirectSockets:
         """When to check the token file next; None if there is no such file."""
         self.lock = new_rlock()
         """The lock on the connections. The thread that acquires it must call `release`."""
+        self.is_held_here: Callable[[], bool] = self.lock._is_owned  # type: ignore[attr-defined]
+        """Returns whether this thread holds `lock`, as when a signal handler interrupts a call."""
 
     def release(self) -> None:
         """Releases the connections for other threads."""
@@ -114,6 +116,7 @@ class DirectSockets:
         )
         self._drop_connections()
         self.lock = new_rlock()
+        self.is_held_here = self.lock._is_owned  # type: ignore[attr-defined]
 
     def close(self) -> None:
         """Closes all connections.

@@ -295,3 +295,13 @@ def test_a_kvstore_error_of_a_signal_handler_repeats_no_update(kv, monkeypatch, 
     finally:
         signal.signal(signal.SIGUSR1, before)
     assert kv.get("counter") == b"0+"
+
+
+def test_a_call_of_a_signal_handler_leaves_the_interrupted_call_its_sockets(kv):
+    sockets = kv._calls._sockets
+    sockets.usable_from_s = 0.0
+    with sockets.lock:  # as while the interrupted call waits for its response
+        sockets._drop_connections()
+        kv.put("{t}c", "1")
+        assert kv.get("{t}c") == b"1"
+        assert not sockets._connections
