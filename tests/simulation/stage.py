@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import count
 from typing import Any, TypeVar
 
@@ -15,6 +16,7 @@ from kvstore.cluster.ids import PartitionId, group_of
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.net.methods import Method
+from kvstore.net.status import CallFailed
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.channel import SimulatedChannel
@@ -96,6 +98,8 @@ class Program(SimulatedMachine):
         self.sent: list[tuple[str, Any]] = []
         """Each request that was let through, with the name of its node."""
         self.held: list[asyncio.Future[None]] = []
+        self.late: list[Callable[[], Coroutine[Any, Any, None]]] = []
+        """Sends each held request whose call has ended. A network may still deliver it."""
         self.holds: Holds = lambda _node, _request: False
         self.kv = AsyncClient(
             stage.cluster.endpoints[:ENDPOINTS_MAX],
@@ -125,6 +129,8 @@ class Program(SimulatedMachine):
         while self.held:
             if not (gate := self.held.pop(0)).done():
                 gate.set_result(None)
+        while self.late:
+            self.start(self.late.pop(0)())
 
     def _open(self, address: str, login: Login = NO_LOGIN) -> _Gate:
         cluster = self._driver.cluster
@@ -141,10 +147,19 @@ class _Gate:
 
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         if self._program.holds(self._node, request):
-            self._program.held.append(asyncio.get_running_loop().create_future())
-            await self._program.held[-1]
+            gate = asyncio.get_running_loop().create_future()
+            self._program.held.append(gate)
+            try:
+                await gate
+            except asyncio.CancelledError:
+                self._program.late.append(partial(self._arrive_late, method, request, timeout_s))
+                raise
         self._program.sent.append((self._node, request))
         return await self._channel.call(method, request, timeout_s)
+
+    async def _arrive_late(self, method: Method[Any, Any], request: Any, timeout_s: float) -> None:
+        with suppress(CallFailed):
+            await self._channel.call(method, request, timeout_s)
 
 
 @contextmanager

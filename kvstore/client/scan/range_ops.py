@@ -1,8 +1,7 @@
 """Counts and deletes ranges of keys, page by page.
 
 Neither operation is atomic: concurrent readers can see a partly deleted range, and a key that
-is written concurrently may or may not be deleted. Because of this weak guarantee, it is safe
-to retry a delete whose outcome is unknown.
+is written concurrently may or may not be deleted.
 
 One log entry for a whole range would block each replica's main loop for an unbounded time, and
 could not report what was deleted.
@@ -42,8 +41,8 @@ COUNTED_AT_ONCE: Final = 16
 """The number of partitions that are counted concurrently."""
 DELETED_KEYS_MAX: Final = 1000
 """The most keys that are deleted per page."""
-ATTEMPTS_MAX: Final = 5
-"""Attempts per page, while some of its deletes have an unknown outcome."""
+TIMEOUTS_IN_DOUBT: Final = 5
+"""How many timeouts a page waits for deletes that may have been applied."""
 
 CountProgress = Callable[[int], None]
 """Called with the number of keys counted so far."""
@@ -165,24 +164,17 @@ async def _delete_page(
     receipts: list[Receipt] | None,
     timeout_s: float,
 ) -> int:
-    """Deletes the keys of `page`, retrying unknown outcomes, and returns how many existed.
+    """Deletes the keys of `page`, and returns how many existed.
 
     `delete` is the kind and the argument of the operation.
     """
-    (kind, argument), deleted = delete, 0
-    for attempt in range(1, ATTEMPTS_MAX + 1):
-        deadline_s = dispatcher.loop.time() + timeout_s
-        writes = {key: dispatcher.write(kind, key, argument, deadline_s, receipts) for key in page}
-        unknown: list[bytes] = []
-        for key, outcome in (await outcomes_of(writes)).items():
-            if isinstance(outcome, OutcomeUnknown) and attempt < ATTEMPTS_MAX:
-                unknown.append(key)
-            elif isinstance(outcome, BaseException):
-                raise outcome
-            else:
-                # If a retry finds the key absent, the earlier attempt deleted it.
-                deleted += revision_of_write(key, outcome) != 0 or attempt > 1
-        if not unknown:
-            break
-        page = unknown
-    return deleted
+    (kind, argument), now_s = delete, dispatcher.loop.time
+    deadline_s, until_s = now_s() + timeout_s, now_s() + TIMEOUTS_IN_DOUBT * timeout_s
+    writes = {key: dispatcher.write(kind, key, argument, deadline_s, receipts) for key in page}
+    for write in writes.values():
+        # After a second delete under a new request id, the first one could still arrive.
+        dispatcher.wait_in_doubt(write, lambda: now_s() < until_s)
+    outcomes = await outcomes_of(writes)
+    if errors := [each for each in outcomes.values() if isinstance(each, BaseException)]:
+        raise next((each for each in errors if isinstance(each, OutcomeUnknown)), errors[0])
+    return sum([revision_of_write(key, outcome) != 0 for key, outcome in outcomes.items()])

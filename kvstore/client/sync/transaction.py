@@ -51,7 +51,8 @@ class Transaction(ThreadedTransaction[V]):
     def ttl(self, key: bytes | str) -> float | None:
         """Returns the remaining TTL of `key` in seconds, or None if the key does not expire.
 
-        Returns 0.0 if the key does not exist. A TTL that the transaction sets starts at the commit.
+        Returns 0.0 if the key does not exist. A TTL that the transaction sets starts during the
+        commit, when the key's partition receives the write.
         """
         return self._background.run(self._source.ttl(key))
 

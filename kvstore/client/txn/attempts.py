@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from kvstore.client.interrupts import is_interrupt
 from kvstore.client.txn.calling_thread import CallingThread
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
-from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
+from kvstore.client.txn.retries import TxnRetries
 from kvstore.client.txn.state import TxnState
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.usage import current_caller
@@ -28,6 +28,7 @@ from kvstore.errors import (
     OutcomeUnknown,
     TransactionConflict,
     Unavailable,
+    ValueTooLarge,
 )
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 
@@ -154,8 +155,9 @@ class TxnAttempts(Generic[V]):
 
     async def _should_commit_again(self, problem: KVStoreError) -> bool:
         """Returns whether another attempt should follow the commit that raised `problem`."""
-        if isinstance(problem, REJECTION_ERRORS):
-            return self._last.has_sent_writes and await self.should_retry(problem)
+        if isinstance(problem, ValueTooLarge):
+            await self._last.thread.leave()
+            return await self._last.has_limit_risen(problem)
         if isinstance(problem, TransactionConflict):
             await self._back_off(problem)
             return True

@@ -17,10 +17,16 @@ from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.client.dispatch.many import submit_each
 from kvstore.client.dispatch.read_sections import FreshnessBound, ProvisionalReads, TtlReads
 from kvstore.client.dispatch.sections import Section
-from kvstore.client.txn.parts import TxnPart, check_limits
+from kvstore.client.txn.parts import TxnPart, TxnParts, check_limits
 from kvstore.client.txn.provisional import ProvisionalRevisions
+from kvstore.client.txn.rejections import explain_rejection
 from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
-from kvstore.client.txn.two_phase import TwoPhaseCommit, changed_key_error, require_two_phase_commit
+from kvstore.client.txn.two_phase import (
+    TwoPhaseCommit,
+    changed_key_error,
+    require_two_phase_commit,
+    unconfirmed_error,
+)
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import OperationKind
@@ -34,7 +40,9 @@ from kvstore.codec.transaction import (
     number_operand,
 )
 from kvstore.errors import (
+    Fenced,
     KVStoreError,
+    OutcomeUnknown,
     TransactionConflict,
 )
 from kvstore.operations import Operation, TransactionResult
@@ -78,12 +86,11 @@ async def transact_across_partitions(
             check_limits(parts, dispatcher.routing.limits, len(prefix))
             run = TwoPhaseCommit(core, dispatcher, parts, deadline_s, len(prefix))
             try:
-                results = await run.commit(in_order=retries.is_ordered, receipts=last_receipts)
-            except REJECTION_ERRORS:
-                changed = await find_changed_key(dispatcher, found, deadline_s)
-                if changed is None:
+                try:
+                    results = await run.commit(in_order=retries.is_ordered, receipts=last_receipts)
+                except REJECTION_ERRORS as problem:
+                    await _confirm_rejection(core, run, problem, parts, found, deadline_s, prefix)
                     raise
-                await retries.back_off(changed_key_error(changed[len(prefix) :]), deadline_s)
             except TransactionConflict as conflict:
                 await retries.back_off(conflict, deadline_s)
             else:
@@ -102,6 +109,37 @@ async def transact_across_partitions(
         retries.leave_queues(run)
         if receipts is not None:
             receipts += last_receipts or ()
+
+
+async def _confirm_rejection(
+    core: ClientCore,
+    run: TwoPhaseCommit,
+    problem: KVStoreError,
+    parts: TxnParts,
+    found: Mapping[bytes, Record | None],
+    deadline_s: float,
+    prefix: bytes,
+) -> None:
+    """Raises TransactionConflict unless the write that failed `run` with `problem` fails at a
+    moment at which the compared keys are as `found`. May raise a newer error of that write."""
+    dispatcher, key = (await core.begin(None))[0], run.rejected_key
+    checks = parts_validating(dispatcher, found)
+    if key is None or checks.keys() <= {partition := dispatcher.partition_of(key)}:
+        return
+    if None not in found.values():  # unchanged revisions held throughout
+        if (changed := await find_changed_key(dispatcher, found, deadline_s)) is not None:
+            raise changed_key_error(changed[len(prefix) :])
+        return
+    await run.wait_until_resolved()
+    if not isinstance(problem, Fenced):  # an outdated fencing token stays outdated
+        record = await read_record(dispatcher, key, deadline_s)
+        comparison, problem = explain_rejection(parts[partition], key, record, len(prefix))
+        checks.setdefault(partition, TxnPart()).comparisons.append(comparison)
+    try:
+        await TwoPhaseCommit(core, dispatcher, checks, deadline_s, len(prefix)).commit()
+    except OutcomeUnknown:
+        raise unconfirmed_error(dispatcher) from None
+    raise problem from None
 
 
 def _parts_of(

@@ -41,13 +41,15 @@ from kvstore.client.txn.range_reads import (
     read_pages,
     records_in,
 )
+from kvstore.client.txn.rejections import explain_rejection
+from kvstore.client.txn.retries import REJECTION_ERRORS
 from kvstore.client.txn.snapshot_check import confirm_in_snapshot
 from kvstore.client.txn.two_phase import (
     TwoPhaseCommit,
     changed_key_error,
-    not_applied_error,
     require_two_phase_commit,
     too_slow_error,
+    unconfirmed_error,
 )
 from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.cluster.ids import PartitionId
@@ -63,9 +65,11 @@ from kvstore.codec.transaction import (
     encode_transaction,
 )
 from kvstore.errors import (
+    Fenced,
     InvalidArgument,
     KVStoreError,
     OutcomeUnknown,
+    TransactionConflict,
     ValueTooLarge,
 )
 from kvstore.operations.operation import WRITE_TYPES, Write, not_a_write_error, rejection_error
@@ -114,8 +118,6 @@ class TxnState:
         self._is_over = False
         self._may_commit = turn is None
         """False while the function passed to `run` is running."""
-        self.has_sent_writes = False
-        """Whether the commit has got as far as sending writes to the cluster."""
         self._is_committed = False
         self._failure: Exception | None = None
         """The error of a failed commit, or OutcomeUnknown while the commit is in flight."""
@@ -423,16 +425,44 @@ class TxnState:
             await require_support(calls, deadline_s, self._writes.changes())
         if dispatcher.loop.time() > deadline_s:
             raise too_slow_error()
-        if large_size is None:
-            self.has_sent_writes = True
-            await self._commit_parts(parts, in_order=in_order)
+        try:
+            if large_size is None:
+                await self._commit_parts(parts, in_order=in_order)
+            else:
+                await self._commit_large(parts, large_size, in_order=in_order)
+        except REJECTION_ERRORS as problem:
+            await self._confirm_rejection(problem, parts, in_order=in_order)
+            raise
+
+    async def _confirm_rejection(
+        self, problem: KVStoreError, parts: TxnParts, *, in_order: bool
+    ) -> None:
+        """Raises TransactionConflict unless the write that failed with `problem` fails at a moment
+        at which all reads hold. May raise a newer error of that write."""
+        key = None if self._two_phase is None else self._two_phase.rejected_key
+        if key is None or not (self._read_set or self._ranges or self._conditions):
             return
+        has_revisions = not (self._ranges or self._conditions or None in self._read_set.values())
+        # Unchanged revisions held throughout, and an outdated fencing token stays outdated.
+        if has_revisions or isinstance(problem, Fenced):
+            await self.confirm_reads(in_order=in_order)
+            return
+        dispatcher, deadline_s = self._context
+        record = await read_record(dispatcher, key, deadline_s)
+        part = parts[dispatcher.partition_of(key)]
+        comparison, error = explain_rejection(part, key, record, len(self._prefix))
+        self._conditions.append(comparison)
+        await self.confirm_reads(in_order=in_order)
+        raise error from None
+
+    async def _commit_large(self, parts: TxnParts, size: TxnSize, *, in_order: bool) -> None:
+        dispatcher, _ = self._context
         await self.thread.leave()
         run = LargeCommit(self._core, dispatcher, parts, self._deadline, len(self._prefix))
         run.waits_in_doubt = self.waits_in_doubt
         await run.split()
-        self.has_sent_writes, self._two_phase = True, run
-        await run.run(large_size, in_order=in_order)
+        self._two_phase = run
+        await run.run(size, in_order=in_order)
 
     async def _parts(
         self, dispatcher: Dispatcher, writes: Iterable[tuple[int, bytes, bytes]]
@@ -463,7 +493,9 @@ class TxnState:
         prefix_bytes = len(self._prefix)
         return size if await is_large(dispatcher, parts, size, prefix_bytes, deadline_s) else None
 
-    async def _commit_parts(self, parts: TxnParts, *, in_order: bool) -> None:
+    async def _commit_parts(
+        self, parts: TxnParts, *, in_order: bool, is_retry: bool = False
+    ) -> None:
         """Commits `parts`: a single partition with one log entry, several by two-phase commit."""
         dispatcher, deadline_s = self._context
         if len(parts) == 1:
@@ -474,7 +506,15 @@ class TxnState:
         require_two_phase_commit(dispatcher)
         run = TwoPhaseCommit(self._core, dispatcher, parts, deadline_s, len(self._prefix))
         self._two_phase, run.waits_in_doubt = run, self.waits_in_doubt
-        await run.commit(in_order=in_order)
+        try:
+            await run.commit(in_order=in_order)
+        except TransactionConflict:
+            if not run.had_old_ticket or is_retry:
+                raise
+            await run.wait_until_resolved()
+            if self.now_s >= deadline_s:
+                raise
+            await self._commit_parts(parts, in_order=in_order, is_retry=True)
 
     async def confirm_reads(self, *, in_order: bool) -> None:
         """Ends the transaction without writing anything.
@@ -507,8 +547,7 @@ class TxnState:
         try:
             await self._commit_parts(parts, in_order=in_order)
         except OutcomeUnknown:
-            problem = "the reads of the transaction could not be confirmed in time"
-            raise not_applied_error(dispatcher, problem) from None
+            raise unconfirmed_error(dispatcher) from None
 
     async def _reread(self) -> list[Receipt]:
         """Rereads the keys, and returns a receipt for each response. Raises TransactionConflict if

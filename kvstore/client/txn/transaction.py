@@ -163,7 +163,8 @@ class AsyncTransaction(TransactionWrites[V]):
     async def ttl(self, key: bytes | str) -> float | None:
         """Returns the remaining TTL of `key` in seconds, or None if the key does not expire.
 
-        Returns 0.0 if the key does not exist. A TTL that the transaction sets starts at the commit.
+        Returns 0.0 if the key does not exist. A TTL that the transaction sets starts during the
+        commit, when the key's partition receives the write.
         """
         return await self._state.ttl(self._client._full_key(key))
 

@@ -103,6 +103,12 @@ class TwoPhaseCommit:
         """The partitions that may have prepared."""
         self.waits_in_doubt: Callable[[], bool] | None = None
         """For `Dispatcher.wait_in_doubt`, on the step that decides the transaction."""
+        self.rejected_key: bytes | None = None
+        """The key whose write a prepare has rejected, perhaps while the reads did not hold. When
+        the primary rejects the commit instead, all reads are checked and locked."""
+        self.had_old_ticket = False
+        """Whether the commit was refused only because the client had no recent index of the
+        primary partition. The refusal has brought such an index."""
         self._lease: TxnLease | None = None
         self._receipts: list[Receipt] | None = None
         """The receipts of all steps, in order. None if the caller wants none."""
@@ -153,7 +159,7 @@ class TwoPhaseCommit:
         return len(self._cleanups) > _BATCH_RESOLVES_ABOVE
 
     async def _commit(self, in_order: bool) -> dict[PartitionId, StepResult]:
-        ticket = self._dispatcher.routing.floors[self._primary]
+        ticket = self._dispatcher.indexes.of(self._primary)
         if self._may_renew():
             key = self._parts[self._primary].key
             self._lease = TxnLease(self._dispatcher, key, self._id, ticket)
@@ -305,11 +311,14 @@ class TwoPhaseCommit:
                 key = part.key_at(result.number)[self._prefix_bytes :]
                 if change.status is ChangeStatus.HELD:
                     raise TransactionConflict(f"key {key!r} is in use; nothing was applied", key)
+                if self.rejected_key is None and part is not self._parts[self._primary]:
+                    self.rejected_key = part.key_at(result.number)
                 raise rejection_error(f"key {key!r}", change)
         except (CodecError, IndexError) as problem:
             raise undecodable_error(
                 part.key[self._prefix_bytes :], CodecError(str(problem))
             ) from problem
+        self.had_old_ticket = result.status is StepStatus.STALE
         raise _conflict_error(part, result, self._prefix_bytes)
 
     def _run_in_background(self, cleanup: Coroutine[Any, Any, None]) -> None:
@@ -369,6 +378,12 @@ def not_applied_error(dispatcher: Dispatcher, problem: str) -> KVStoreError:
     if dispatcher.delays.overloaded():
         problem += f", because {OVERLOADED}"
     return closed_error() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
+
+
+def unconfirmed_error(dispatcher: Dispatcher) -> KVStoreError:
+    """Returns the error for an unanswered commit that only confirms reads."""
+    problem = "the reads of the transaction could not be confirmed in time"
+    return not_applied_error(dispatcher, problem)
 
 
 def too_slow_error() -> DeadlineExceeded:

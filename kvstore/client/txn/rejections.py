@@ -1,0 +1,56 @@
+"""Turns the rejection of a write into a read, so that its transaction can confirm it.
+
+A partition that rejects a prepare knows nothing about the transaction's reads in other partitions.
+The caller may get that error only if the write failed at a moment at which all those reads held.
+"""
+
+from __future__ import annotations
+
+from kvstore.client.txn.parts import TxnPart
+from kvstore.client.txn.two_phase import changed_key_error
+from kvstore.codec.change import ChangeStatus, Mutation, apply_change
+from kvstore.codec.command import OperationKind
+from kvstore.codec.record import Record
+from kvstore.codec.transaction import Comparison, Relation, Subject, change_of, number_operand
+from kvstore.errors import KVStoreError, condition_failed
+from kvstore.operations.operation import rejection_error
+
+
+def explain_rejection(
+    part: TxnPart, key: bytes, record: Record | None, prefix_bytes: int
+) -> tuple[Comparison, KVStoreError]:
+    """Tries the writes of `key` in `part` on the key's `record`.
+
+    Returns a comparison under which the writes fail, and their error, which omits the first
+    `prefix_bytes` bytes of the key. Raises TransactionConflict if the writes no longer fail.
+    """
+    value, revision = (None, 0) if record is None else (record.value, record.mod_revision)
+    unchanged = Comparison(key, Subject.MOD_REVISION, Relation.EQUAL, number_operand(revision))
+    what, is_written = f"key {key[prefix_bytes:]!r}", False
+    for kind, its_key, argument in zip(part.kinds, part.keys, part.arguments, strict=True):
+        if its_key != key or kind == OperationKind.GET:
+            continue
+        change = change_of(kind, argument)
+        # The transaction's own write has no revision yet that a condition could name.
+        current = 0 if value is None else -1 if is_written else revision
+        opposite = _opposite_of_failed_condition(key, change, value, current)
+        if opposite is not None:
+            # Unlike `unchanged`, the opposite stays true while other clients keep writing the key.
+            comparison = unchanged if is_written or record is None else opposite
+            return comparison, condition_failed(what, revision)
+        (result, value), is_written = apply_change(change, value), True
+        if result.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
+            return unchanged, rejection_error(what, result)
+    raise changed_key_error(key[prefix_bytes:])
+
+
+def _opposite_of_failed_condition(
+    key: bytes, change: Mutation, value: bytes | None, revision: int
+) -> Comparison | None:
+    """Returns the opposite of a condition of `change` that does not hold, or None if all hold."""
+    for wanted in (0 if change.if_absent else None, change.if_revision):
+        if wanted is not None and wanted != revision:
+            return Comparison(key, Subject.MOD_REVISION, Relation.NOT_EQUAL, number_operand(wanted))
+    if change.if_value is not None and change.if_value != value:
+        return Comparison(key, Subject.VALUE, Relation.NOT_EQUAL, change.if_value)
+    return None

@@ -1,0 +1,113 @@
+"""A rejected transaction has read everything, including the rejected key, at one moment."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore import Compare, ConditionFailed, Increment, NotANumber, Put, TransactionConflict
+from kvstore.client.txn import pieces
+from kvstore.codec.command import OperationKind
+from tests.simulation.stage import a_stage, key_in
+from tests.simulation.test_transaction_races import has_step
+
+SEAT, CLOSED = key_in(0, "seat/"), key_in(3, "closed/")
+"""The partition of SEAT prepares, and that of CLOSED decides."""
+WRITES = {ConditionFailed: Put(SEAT, "1", if_absent=True), NotANumber: Increment(SEAT)}
+
+
+@pytest.fixture
+def stage():
+    with a_stage() as stage:
+        yield stage
+
+
+async def by_then(kv, write):
+    await kv.transaction([Compare.absent(CLOSED)], [write])
+
+
+async def by_otherwise(kv, write):
+    await kv.transaction([Compare.exists(CLOSED)], [], [write])
+
+
+async def by_run(kv, write):
+    async def unless_closed(txn):
+        if not await txn.exists(CLOSED):
+            txn.do(write)
+
+    await kv.run(unless_closed)
+
+
+async def by_range(kv, write):
+    async def unless_closed(txn):
+        if not await txn.count(prefix=CLOSED):
+            txn.do(write)
+
+    await kv.run(unless_closed)
+
+
+async def by_begin(kv, write):
+    async with kv.begin() as txn:
+        if await txn.get(CLOSED) != b"yes":
+            txn.do(write)
+
+
+RETRYING = [by_then, by_otherwise, by_run, by_range]
+
+
+@pytest.mark.parametrize("error", WRITES)
+@pytest.mark.parametrize("book", RETRYING)
+def test_a_write_that_failed_only_while_an_absent_key_existed_is_retried(stage, book, error):
+    caller, other = stage.program(), stage.program()
+    is_prepare = has_step(OperationKind.PREPARE)
+    booking = caller.start_until(book(caller.kv, WRITES[error]), is_prepare)
+    other.run(other.kv.put(CLOSED, "yes"))
+    other.run(other.kv.put(SEAT, "taken"))
+    caller.release()
+    caller.holds = lambda *request: not is_prepare(*request)
+    stage.wait(0.1)
+    other.run(other.kv.delete(SEAT))
+    other.run(other.kv.delete(CLOSED))
+    caller.release()
+
+    stage.result(booking)
+    assert other.run(other.kv.get(SEAT)) == b"1"
+
+
+@pytest.mark.parametrize("is_present", [False, True])
+def test_a_block_whose_read_is_outdated_gets_a_conflict_instead_of_a_rejection(stage, is_present):
+    caller, other = stage.program(), stage.program()
+    if is_present:
+        other.run(other.kv.put(CLOSED, "no"))
+    booking = caller.start_until(
+        by_begin(caller.kv, WRITES[ConditionFailed]), has_step(OperationKind.PREPARE)
+    )
+    other.run(other.kv.put(CLOSED, "yes"))
+    other.run(other.kv.put(SEAT, "taken"))
+    caller.release()
+
+    with pytest.raises(TransactionConflict):
+        stage.result(booking)
+
+
+@pytest.mark.parametrize("piece_keys", [pieces.PIECE_KEYS, 1], ids=["small", "large"])
+def test_a_write_that_fails_while_the_reads_hold_raises_its_error(stage, piece_keys, monkeypatch):
+    monkeypatch.setattr(pieces, "PIECE_KEYS", piece_keys)
+    caller = stage.program()
+    caller.run(caller.kv.put(SEAT, "taken"))
+    for book in (*RETRYING, by_begin):
+        for error, write in WRITES.items():
+            with pytest.raises(error, match=SEAT):
+                caller.run(book(caller.kv, write))
+
+
+def test_a_condition_on_a_key_that_keeps_changing_fails_without_a_conflict(stage):
+    caller, other = stage.program(), stage.program()
+
+    async def keep_writing():
+        while True:
+            await other.kv.increment(SEAT)
+
+    other.start(keep_writing())
+    stage.wait(0.1)
+    with pytest.raises(ConditionFailed):
+        caller.run(by_begin(caller.kv, WRITES[ConditionFailed]))
