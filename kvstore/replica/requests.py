@@ -158,15 +158,10 @@ class IntentChecks:
     index: int
     """The applied index when the read began its status checks. The transactions of later intents
     had not committed by then."""
-    version: tuple[int, int]
-    """The partition's revision at `index`, and `index` itself if any key was past its TTL.
-    Together, they change whenever a visible key does."""
     uncommitted: dict[bytes, int] = field(default_factory=dict)
     """The log index of each intent whose transaction was found uncommitted, by transaction id."""
     pending: int = 0
     """The number of transaction status checks still pending."""
-    outline: list[object] | None = None
-    """For a read of TTLs, what its keys and their intents were at `index`."""
 
 
 class ReadRequest(Request):

@@ -13,11 +13,8 @@ that piece, earlier checks no longer count, so no response has only some of the 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 
 from kvstore.cluster.ids import GroupId, Index
-from kvstore.codec.record import HEADER_BYTES
-from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
 from kvstore.replica.reads.write_pauses import WritePauses
 from kvstore.replica.replica import Replica
@@ -67,17 +64,13 @@ class IntentReads:
             detail = "a transaction holds a key, and this node cannot ask for its outcome now"
             request.settle(SectionResult(SectionStatus.UNAVAILABLE, detail=detail))
             return True
-        # Any entry may hide an expired key, by advancing the clock or by releasing a lock.
-        version = state.revision, state.applied_index if state.expiry_clock_ms() else 0
+        # Even an entry without writes can hide an expired key, with its time or by ending a lock.
         checks = request.intent_checks
-        if checks is not None and request.is_atomic and checks.version != version:
+        if checks is not None and request.is_atomic and checks.index != state.applied_index:
             self._pauses.begin(replica, request)
             checks = None
         if checks is None:
-            checks = request.intent_checks = IntentChecks(state.applied_index, version)
-            if request.wants_ttls and len(request.keys) <= state.keys_per_read:
-                with suppress(ResourceExhausted):
-                    checks.outline = _outline(state.get_many(request.keys), blocking)
+            checks = request.intent_checks = IntentChecks(state.applied_index)
         unknown = [
             intent
             for intent in blocking
@@ -97,17 +90,14 @@ class IntentReads:
         request: ReadRequest,
         records: Sequence[bytes | None],
     ) -> bool:
-        """Defers a transaction's reread, as a scan, unless its `records` show one point in time.
+        """Treats a transaction's reread as a scan if one of its `records` is absent.
 
-        That is necessary only if a key is absent, because the client confirms the other keys by
-        their revisions. If the keys and their intents are as they were when the status checks
-        began, they show that moment. Returns whether the request was deferred.
+        The reread must then show one point in time, because the client can confirm only keys that
+        have a revision. Returns whether the request was deferred.
 
         Enforces invariant T6 of docs/internals/protocols.md.
         """
         if request.intent_checks is None or len(records) < 2 or None not in records:
-            return False
-        if request.intent_checks.outline == _outline(records, blocking_intents(state, request)):
             return False
         request.is_atomic = True
         return self.defer_if_blocked(replica, state, request)
@@ -179,9 +169,3 @@ def blocking_intents(state: PartitionState, request: ReadRequest) -> list[Intent
         if min_index is None
         else [intent for intent in blocking if intent.index <= min_index]
     )
-
-
-def _outline(records: Sequence[bytes | None], intents: Sequence[Intent]) -> list[object]:
-    """Returns a value that differs whenever one of `records` or `intents` does."""
-    headers = [record and record[:HEADER_BYTES] for record in records]
-    return [headers, [(intent.step.id, intent.index) for intent in intents]]

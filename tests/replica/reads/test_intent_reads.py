@@ -55,8 +55,17 @@ def test_a_scan_does_not_show_a_write_without_the_transaction_before_it(world, q
 def test_a_scan_without_concurrent_writes_checks_txn_status_once_and_pauses_nothing(world):
     scanned = scan(world)
     assert not world.replica.is_paused
+    world.report_txn_status(b"T", committed=False)
+    assert rows(scanned.response.result) == {b"data": b"old"}
+
+
+def test_a_prepare_during_the_status_checks_of_a_scan_makes_them_begin_again(world):
+    scanned = scan(world)
     world.step(prepare(b"U", put(b"later", b"new")))
     world.report_txn_status(b"T", committed=False)
+    assert world.replica.is_paused
+    world.report_txn_status(b"T", committed=False)
+    world.report_txn_status(b"U", committed=False)
     assert rows(scanned.response.result) == {b"data": b"old"}
 
 
