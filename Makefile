@@ -44,12 +44,14 @@ BASE ?= main
 
 # Names of mutants, or options: make mutants MUTANTS='--since main'
 MUTANTS ?=
+# Names of models, or options: make models MODELS='commit --large'
+MODELS ?=
 
 .DEFAULT_GOAL := help
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-slow-nodes chaos-storage simulate mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -180,6 +182,9 @@ simulate: $(READY) ## Run clusters in simulation, with faults (SEEDS=, FROM=, PR
 	@if test -e $(COMPILED_READY) && \
 		test -z "$$(find pyproject.toml cluster kvstore -name '*.[pt][yo]*' -newer $(COMPILED_READY))"; \
 		then $(RUN_COMPILED) $(SIMULATE); else $(BIN)/$(SIMULATE); fi
+
+models: $(VENV)/pyvenv.cfg ## Check the models of the transactions exhaustively (90 seconds; needs Spin; MODELS=)
+	$(BIN)/python -m tests.models $(MODELS)
 
 mutants: $(READY_DEV) ## Plant known bugs and report which test finds each (an hour)
 	$(BIN)/python -m tools.mutants $(MUTANTS)

@@ -19,6 +19,8 @@ docs/internals/testing.md explains the methods. This is the list of suites.
   virtual time.
 - Whole clusters (`tests/simulation`, `tests/process`): simulation with planted bugs; real nodes
   through kills, lost responses and restarts.
+- Models (`tests/models`): transactions, write sessions and snapshots in every order of their steps,
+  within small bounds; `make models` runs Spin on them.
 - What may be stopped (`tests/simulation/survival`): during joins, drains and changes of replicas,
   an operator asks `ok-to-stop`, kills the nodes, and writes to every group; `make chaos-operator`
   runs 200 seeds.

@@ -18,6 +18,7 @@ jobs:
           - simulate
           - compiled
           - mutants
+          - large-models
           - chaos
           - chaos-operator
           - chaos-proxies

@@ -28,6 +28,7 @@ def _tree(tmp_path: Path) -> Path:
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     fake(tmp_path, "bin/make", 'echo "made $1"')
     fake(tmp_path, "bin/python3", "")
+    fake(tmp_path, "bin/spin", "")
     fake(tmp_path, INSTALL, "")
     fake(tmp_path, "tests/docker/compose_check.sh", "")
     commit(tmp_path)

@@ -438,7 +438,10 @@ class TxnState:
         self, problem: KVStoreError, parts: TxnParts, *, in_order: bool
     ) -> None:
         """Raises TransactionConflict unless the write that failed with `problem` fails at a moment
-        at which all reads hold. May raise a newer error of that write."""
+        at which all reads hold. May raise a newer error of that write.
+
+        Enforces invariant T7 of docs/internals/protocols.md.
+        """
         key = None if self._two_phase is None else self._two_phase.rejected_key
         if key is None or not (self._read_set or self._ranges or self._conditions):
             return
