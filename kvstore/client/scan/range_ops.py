@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.many import encoded_delete, outcomes_of
+from kvstore.client.dispatch.many import encoded_delete, submit_each
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.lock_records import without_locks
 from kvstore.client.scan.merged import request_merged
@@ -170,11 +170,14 @@ async def _delete_page(
     """
     (kind, argument), now_s = delete, dispatcher.loop.time
     deadline_s, until_s = now_s() + timeout_s, now_s() + TIMEOUTS_IN_DOUBT * timeout_s
-    writes = {key: dispatcher.write(kind, key, argument, deadline_s, receipts) for key in page}
-    for write in writes.values():
+
+    def submit(key: bytes, argument: bytes) -> asyncio.Future[Any]:
+        write = dispatcher.write(kind, key, argument, deadline_s, receipts)
         # After a second delete under a new request id, the first one could still arrive.
         dispatcher.wait_in_doubt(write, lambda: now_s() < until_s)
-    outcomes = await outcomes_of(writes)
+        return write
+
+    outcomes = await submit_each(dict.fromkeys(page, argument), submit)
     if errors := [each for each in outcomes.values() if isinstance(each, BaseException)]:
         raise next((each for each in errors if isinstance(each, OutcomeUnknown)), errors[0])
     return sum([revision_of_write(key, outcome) != 0 for key, outcome in outcomes.items()])

@@ -49,6 +49,8 @@ class Feature(StrEnum):
     SNAPSHOT = "snapshot"
     CLUSTER_BACKUP = "cluster-backup"
     READ_ONLY_PREFIX = "read-only-prefix"
+    BATCH = "batch"
+    GRPC = "grpc"
 
 
 @unique
@@ -63,6 +65,8 @@ class AccessAction(StrEnum):
     TOUCH = "touch"
     COMPARE = "compare"
     """Checks the conditions, and changes nothing."""
+    INSPECT = "inspect"
+    """Reads something other than the value, such as whether the key exists."""
     WATCH = "watch"
     """Watches the key. The changes are recorded in the call's stream."""
 
@@ -70,6 +74,7 @@ class AccessAction(StrEnum):
 WRITE_ACTIONS: Final = frozenset(AccessAction) - {
     AccessAction.GET,
     AccessAction.COMPARE,
+    AccessAction.INSPECT,
     AccessAction.WATCH,
 }
 
@@ -107,9 +112,14 @@ class KeyAccess:
     revision: int | None = None
     """The revision of the record that was read or put."""
     result: int | None = None
-    """The sum of an increment or the length after an append. For a delete or touch, 1 if the key
-    existed and 0 if not."""
+    """The sum of an increment or the length after an append. For a delete, touch or inspection, 1
+    if the key existed and 0 if not. For a comparison that selects a branch, whether it held."""
     keep_ttl: bool | None = None
+    version: int | None = None
+    create_revision: int | None = None
+    has_ttl: bool | None = None
+    left_s: float | None = None
+    """The remaining TTL that was read."""
 
 
 @dataclass(slots=True)
@@ -146,6 +156,19 @@ class MixedCall:
     """
     limit_s: float | None = None
     """The time within which the call must succeed; set only while the cluster is healthy."""
+    count: int | None = None
+    """How many of its keys the call has counted or deleted."""
+    session: int = 0
+    """Tells the sessions of one client apart."""
+    is_strict: bool = False
+    """Whether two rules apply that older histories were not recorded for: a refusal holds at one
+    moment with the call's reads, and a put replaces no expired key without an expiry event."""
+
+    @property
+    def is_batch_delete(self) -> bool:
+        """Whether the call deletes keys one by one, so that a failure may leave some deleted."""
+        actions = {each.action for each in self.accesses}
+        return self.scope is AtomicScope.KEY and actions == {AccessAction.DELETE}
 
     @property
     def writes(self) -> list[KeyAccess]:
@@ -252,6 +275,10 @@ _ACCESS_READERS: Final[_FieldParsers] = {
     "if_value": _parse_bytes,
     "revision": fields.integer,
     "result": fields.integer,
+    "version": fields.integer,
+    "create_revision": fields.integer,
+    "has_ttl": fields.boolean,
+    "left_s": fields.number,
 }
 _CALL_READERS: Final[_FieldParsers] = {
     "features": _parse_features,
@@ -268,4 +295,7 @@ _CALL_READERS: Final[_FieldParsers] = {
     "stream": stream_from_record,
     "is_reference": fields.boolean,
     "limit_s": fields.number,
+    "count": fields.integer,
+    "session": fields.integer,
+    "is_strict": fields.boolean,
 }

@@ -86,6 +86,9 @@ def _format_access(access: KeyAccess) -> str:
         "if revision": access.if_revision,
         "if value": access.if_value and _format_value(access.if_value),
         "revision": access.revision or None,
+        "version": access.version,
+        "created": access.create_revision,
+        "ttl left": access.left_s or ("some" if access.has_ttl else None),
         "→": access.result,
     }
     return " ".join([*words, *(f"{name} {x!s}" for name, x in details.items() if x is not None)])
@@ -103,6 +106,8 @@ def format_response(operation: Operation) -> str:
             response = _format_values(operation.outputs or ())
         case OpKind.WATCH if operation.stream is not None:
             response = _format_stream(operation.stream)
+        case OpKind.MIXED if operation.call is not None and operation.call.count is not None:
+            response = str(operation.call.count)
         case OpKind.MIXED if operation.call is not None and operation.call.refusal is not None:
             response = f"refused: {operation.call.refusal.value}"
         case OpKind.CAS:

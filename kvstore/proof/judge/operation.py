@@ -150,7 +150,8 @@ class Operation:
     def is_read(self) -> bool:
         """Whether the operation only reads keys. A watch does not count as a read."""
         if self.call is not None:
-            return {each.action for each in self.call.accesses} == {AccessAction.GET}
+            actions = {each.action for each in self.call.accesses}
+            return bool(actions) and actions <= {AccessAction.GET, AccessAction.INSPECT}
         return self.op in READ_KINDS
 
     @property

@@ -4,6 +4,8 @@ Such a call writes no unique value, so its event does not identify the call. The
 two requirements. Each event must be matched to a different call. Each call that reported that
 its key existed must be matched to a different event. The requirements are checked separately:
 if each can be met, a single matching meets both (the Mendelsohn-Dulmage theorem).
+
+A batch of deletes takes part once for each key that it reports as deleted.
 """
 
 from __future__ import annotations
@@ -12,13 +14,13 @@ from collections.abc import Hashable, Mapping, Sequence
 from math import inf
 from typing import TypeVar
 
-from kvstore.proof.judge.call import AccessAction, MixedCall
+from kvstore.proof.judge.call import AccessAction, KeyAccess, MixedCall
 from kvstore.proof.judge.mixed.model import replay
 from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceStream
 from kvstore.proof.judge.mixed.schedule import Contradiction
 from kvstore.proof.judge.mixed.timeline import KeyState
 from kvstore.proof.judge.mixed.writes import WriteTimelines
-from kvstore.proof.judge.operation import OpOutcome
+from kvstore.proof.judge.operation import Operation, OpOutcome
 
 L = TypeVar("L", bound=Hashable)
 R = TypeVar("R", bound=Hashable)
@@ -29,9 +31,9 @@ def is_anonymous(call: MixedCall) -> bool:
 
     Such a call writes no unique value, so its change in the stream does not identify it.
     """
-    if len(call.accesses) != 1 or call.refusal is not None:
+    if len(call.writes) != 1 or len(call.by_key()) != 1 or call.refusal or call.is_batch_delete:
         return False
-    (access,) = call.accesses
+    (access,) = call.writes
     return access.action in (AccessAction.DELETE, AccessAction.TOUCH) and access.result != 0
 
 
@@ -44,7 +46,7 @@ def match_anonymous(
     `id()` of each acknowledged call to the earliest key state that the call may have
     produced. Raises Contradiction if the calls and events cannot be matched.
     """
-    authors: dict[KeyState, list[int]] = {
+    authors: dict[KeyState, list[tuple[int, int]]] = {
         state: []
         for state in writes.anonymous
         # Skip recent transactions: the changes that identify their calls may lie past the end of
@@ -52,32 +54,48 @@ def match_anonymous(
         if not (state.change and state.change.transaction)
         or state.moment.latest_ns < reference.complete_ns
     }
-    acknowledged: dict[int, list[KeyState]] = {}
+    acknowledged: dict[tuple[int, int], list[KeyState]] = {}
     for number, (operation, call) in enumerate(calls):
-        if is_anonymous(call) and operation.outcome is not OpOutcome.FAIL:
-            states = [each for each in _candidates(calls[number], writes) if each in authors]
-            for state in states:
-                authors[state].append(number)
-            if reference.covers(operation):
-                acknowledged[number] = states
+        if call.is_batch_delete:
+            changes = len(call.accesses) if call.count is None else call.count
+        elif is_anonymous(call) and operation.outcome is not OpOutcome.FAIL:
+            changes = 1
+        else:
+            continue
+        states = [
+            state
+            for accesses in call.by_key().values()
+            for state in _candidates(operation, accesses, writes)
+            if state in authors
+        ]
+        slots = [(number, each) for each in range(changes)]
+        for state in states:
+            authors[state] += slots
+        if reference.covers(operation) and call.refusal is None:
+            acknowledged.update(dict.fromkeys(slots, states))
     if (unexplained := _find_unmatched(authors)) is not None:
-        operations = [calls[number][0] for number in authors[unexplained]]
+        operations = [calls[number][0] for number, _ in authors[unexplained]]
         raise Contradiction(f"no call is left to explain {unexplained.moment.label}", *operations)
     if (lost := _find_unmatched(acknowledged)) is not None:
-        raise Contradiction("an acknowledged write has no change of its own", calls[lost][0])
-    return {id(calls[number][1]): states[0] for number, states in acknowledged.items()}
+        raise Contradiction("an acknowledged write has no change of its own", calls[lost[0]][0])
+    return {
+        id(calls[number][1]): states[0]
+        for (number, _), states in acknowledged.items()
+        if not calls[number][1].is_batch_delete
+    }
 
 
-def _candidates(recorded: RecordedCall, writes: WriteTimelines) -> list[KeyState]:
-    """Returns the states of the key that this delete or touch may have produced."""
-    operation, call = recorded
-    timeline = writes.timeline(call.accesses[0].key)
+def _candidates(
+    operation: Operation, accesses: Sequence[KeyAccess], writes: WriteTimelines
+) -> list[KeyState]:
+    """Returns the states that the delete or touch among the `accesses` of a key may have made."""
+    timeline = writes.timeline(accesses[0].key)
     found = []
     for position in timeline.between(operation.invoked_ns, operation.returned_ns or inf)[1:]:
         before, state = timeline.states[position - 1 : position + 1]
         if state.change is None or state.change.transaction is not None:
             continue
-        replayed = replay(call.accesses, before.value, before.mod_revision)
+        replayed = replay(accesses, before.record)
         if replayed.results_match and replayed.values == [state.value]:
             found.append(state)
     return found

@@ -29,8 +29,10 @@ from kvstore.proof.judge.mixed.fences import order_by_fences
 from kvstore.proof.judge.mixed.reads import (
     KeyRead,
     check_any_matches,
+    check_count,
     constrain_reads,
     reads_of,
+    reads_of_refusal,
     with_linearization_points,
 )
 from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceStream
@@ -116,6 +118,8 @@ class _MixedJudge:
         for operation, call in self._covered:
             if call.stream is not None:
                 self._check_watch(operation, call, call.stream)
+            elif call.count is not None and not call.writes:
+                check_count(operation, call, self._writes)
             else:
                 self._check_refused_or_stale(operation, call)
         plain = [each for each in self._covered if each[1].stream is None]
@@ -155,18 +159,17 @@ class _MixedJudge:
         placed = self._writes.effect_of(call)
         if placed is not None:
             return [(each, placed.moment) for each in reads_of(operation, call, self._writes)]
-        is_read = call.is_linearizable and call.stream is None and call.refusal is None
-        if not is_read or is_anonymous(call) or not self._reference.covers(operation):
+        is_read = call.is_linearizable and call.stream is None and not is_anonymous(call)
+        if not is_read or not self._reference.covers(operation):
             return []
-        return list(
-            with_linearization_points(reads_of(operation, call, self._writes), self._schedule)
-        )
+        if call.refusal is None:
+            reads = reads_of(operation, call, self._writes)
+        else:
+            reads = reads_of_refusal(operation, call, self._writes) if call.is_strict else []
+        return list(with_linearization_points(reads, self._schedule))
 
     def _check_refused_or_stale(self, operation: Operation, call: MixedCall) -> None:
-        """Checks refused writes and stale reads, which get no linearization point.
-
-        Their responses only need to match some state that the key had in the allowed period.
-        """
+        """Checks that some state in the allowed period explains a refusal or a stale read."""
         start_ns, end_ns = operation.invoked_ns, operation.returned_ns or inf
         if call.refusal in (RefusalReason.CONDITION, RefusalReason.NOT_A_NUMBER):
             check_any_matches(

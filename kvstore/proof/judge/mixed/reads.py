@@ -7,14 +7,15 @@ nothing.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
+from math import inf
 from typing import Final
 
 from kvstore.codec.text import to_cell
 from kvstore.proof.judge.call import AtomicScope, KeyAccess, MixedCall
 from kvstore.proof.judge.mixed.authors import describe_change
-from kvstore.proof.judge.mixed.model import replay
+from kvstore.proof.judge.mixed.model import ReplayResult, replay
 from kvstore.proof.judge.mixed.schedule import Contradiction, LinearizationPoint, OrderConstraints
 from kvstore.proof.judge.mixed.timeline import KeyTimeline
 from kvstore.proof.judge.mixed.writes import WriteTimelines
@@ -31,6 +32,8 @@ class KeyRead:
     call: MixedCall
     timeline: KeyTimeline
     accesses: Sequence[KeyAccess]
+    is_bystander: bool = False
+    """Whether another key may have caused the call's refusal."""
 
     def matching_positions(self, positions: range, end_ns: float) -> Iterator[int]:
         """Yields the `positions` in the key's timeline whose state could explain this read.
@@ -43,12 +46,24 @@ class KeyRead:
             positions = range(max(positions.start, stated.start), min(positions.stop, stated.stop))
         for position in positions:
             state = timeline.states[position]
-            replayed = replay(self.accesses, state.value, state.mod_revision)
-            is_explained = call.refusal is not None or (
-                replayed.results_match and not replayed.values
-            )
-            if is_explained and replayed.refusal is call.refusal and state.hidden_ns <= end_ns:
+            if state.hidden_ns <= end_ns and self._is_explained(
+                replay(self.accesses, state.record)
+            ):
                 yield position
+
+    def _is_explained(self, replayed: ReplayResult) -> bool:
+        if self.is_bystander:
+            return replayed.results_match
+        if replayed.refusal is not self.call.refusal:
+            return False
+        if replayed.refusal is None:
+            return replayed.results_match and not replayed.values
+        return replayed.results_match or not self.call.is_strict
+
+    def matches_between(self, start_ns: float, end_ns: float) -> bool:
+        """Returns whether a state of the key between the two times explains this read."""
+        positions = self.timeline.between(start_ns, end_ns)
+        return next(self.matching_positions(positions, end_ns), None) is not None
 
     def contradiction(
         self, positions: range, period: str, *also: Operation | None
@@ -81,6 +96,31 @@ def reads_of(operation: Operation, call: MixedCall, writes: WriteTimelines) -> l
         for key, accesses in call.by_key().items()
         if key not in changed
     ]
+
+
+def reads_of_refusal(
+    operation: Operation, call: MixedCall, writes: WriteTimelines
+) -> list[KeyRead]:
+    """Returns what a refused call has observed at one moment: its reads, and the refusal too if
+    only one key can have caused it."""
+    reads, period = (
+        reads_of(operation, call, writes),
+        (operation.invoked_ns, operation.returned_ns or inf),
+    )
+    causes = [each for each in reads if each.matches_between(*period)]
+    cause = causes[0] if len(causes) == 1 else None
+    return [replace(each, is_bystander=each is not cause) for each in reads]
+
+
+def check_count(operation: Operation, call: MixedCall, writes: WriteTimelines) -> None:
+    """Raises Contradiction unless states of the keys during the call explain its count."""
+    least, most, end_ns = 0, 0, operation.returned_ns or inf
+    for timeline in map(writes.timeline, call.by_key()):
+        states = [timeline.states[at] for at in timeline.between(operation.invoked_ns, end_ns)]
+        exists = [each.value is not None for each in states if each.hidden_ns <= end_ns]
+        least, most = least + all(exists), most + any(exists)
+    if not least <= (call.count or 0) <= most:
+        raise Contradiction(f"{least} to {most} keys existed during a count", operation)
 
 
 def with_linearization_points(
@@ -130,10 +170,5 @@ def check_any_matches(
 
     `period` names that period in the message, such as "during the call".
     """
-    for read in reads:
-        if (
-            next(read.matching_positions(read.timeline.between(start_ns, end_ns), end_ns), None)
-            is not None
-        ):
-            return
-    raise reads[0].contradiction(reads[0].timeline.between(start_ns, end_ns), period)
+    if not any(each.matches_between(start_ns, end_ns) for each in reads):
+        raise reads[0].contradiction(reads[0].timeline.between(start_ns, end_ns), period)

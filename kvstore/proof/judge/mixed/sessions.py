@@ -38,22 +38,27 @@ def check_sessions(
     the `id()` of each such call to the key state that the call produced. Raises
     Contradiction.
     """
-    floors: dict[int, dict[_PartitionOrKey, _Floor]] = defaultdict(lambda: defaultdict(_Floor))
+    floors: dict[tuple[int, int], dict[_PartitionOrKey, _Floor]] = defaultdict(
+        lambda: defaultdict(_Floor)
+    )
     in_flight: list[tuple[int, int, list[tuple[_PartitionOrKey, int]]]] = []
     for number, (operation, call) in enumerate(calls):
         while in_flight and in_flight[0][0] < operation.invoked_ns:
             _, ended, seen = heappop(in_flight)
-            witness = calls[ended][0]
+            witness, its_call = calls[ended]
+            of_session = floors[witness.client, its_call.session]
             for scope, revision in seen:
-                if revision > floors[witness.client][scope].revision:
-                    floors[witness.client][scope] = _Floor(revision, witness)
+                if revision > of_session[scope].revision:
+                    of_session[scope] = _Floor(revision, witness)
         if call.staleness_s is not None or _OUTSIDE_SESSIONS.intersection(call.features):
             continue
         if call.writes or call.refusal is not None:
             seen = list(_written_revisions(call, writes, anonymous))
         else:
             reads = reads_of(operation, call, writes)
-            seen = [_check_session_read(each, floors[operation.client]) for each in reads]
+            seen = [
+                _check_session_read(each, floors[operation.client, call.session]) for each in reads
+            ]
         heappush(in_flight, (operation.returned_ns or 0, number, [*seen, *call.revisions.items()]))
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from kvstore.proof.judge.mixed.model import ABSENT, ModelRecord
 from kvstore.proof.judge.mixed.schedule import LinearizationPoint
 from kvstore.proof.judge.stream import RecordedChange
 
@@ -18,7 +19,7 @@ NO_PARTITION: Final = -1
 class KeyState:
     """The state of a key between two consecutive changes."""
 
-    value: bytes | None
+    record: ModelRecord
     revision: int
     """The earliest revision of the partition at which the key may be in this state."""
     moment: LinearizationPoint
@@ -27,7 +28,7 @@ class KeyState:
     """The change that began this state.
 
     None for the initial state, and for a key that is hidden because its TTL ran out: the change
-    stream reports such an expiry later, or never if a put replaces the key first.
+    stream reports such an expiry later. Before release 0.12.0, it never did if a put came first.
     """
     expires_ns: float = inf
     """The earliest time at which the TTL can run out."""
@@ -35,16 +36,16 @@ class KeyState:
     """For an expired key: the earliest time at which a read can find the key absent."""
 
     @property
-    def mod_revision(self) -> int:
-        """The revision that conditions and reads see."""
-        return 0 if self.value is None else self.revision
+    def value(self) -> bytes | None:
+        """The key's value, or None if the key is absent."""
+        return self.record.value
 
 
 class KeyTimeline:
     """The states of one key in order. Position 0 is the initial, absent state."""
 
     def __init__(self, beginning: LinearizationPoint) -> None:
-        self.states = [KeyState(None, 0, beginning)]
+        self.states = [KeyState(ABSENT, 0, beginning)]
         self.partition = NO_PARTITION
 
     def append(self, state: KeyState) -> None:

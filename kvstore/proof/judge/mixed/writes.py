@@ -9,7 +9,7 @@ from math import inf
 
 from kvstore.proof.judge.call import WRITE_ACTIONS, AccessAction, KeyAccess, MixedCall
 from kvstore.proof.judge.mixed.authors import AtomicEffect, describe_change, effects_of
-from kvstore.proof.judge.mixed.model import replay
+from kvstore.proof.judge.mixed.model import ABSENT, ModelRecord, replay
 from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceStream
 from kvstore.proof.judge.mixed.schedule import Contradiction, LinearizationPoint, OrderConstraints
 from kvstore.proof.judge.mixed.timeline import KeyState, KeyTimeline
@@ -98,7 +98,8 @@ class WriteTimelines:
             else:
                 change = of_key[-1]
                 expires_ns = inf if change.value is None else -inf  # a touch may set any TTL
-                timeline.append(KeyState(change.value, change.revision, moment, change, expires_ns))
+                record = _record_after(timeline.states[-1].record, of_key, None)
+                timeline.append(KeyState(record, change.revision, moment, change, expires_ns))
                 self.anonymous.append(timeline.states[-1])
 
     def _apply_identified(
@@ -115,17 +116,22 @@ class WriteTimelines:
         (operation, call), before, last = author, timeline.states[-1], changes[-1]
         accesses = [each for each in call.accesses if each.key == last.key]
         values = [each.value for each in changes]
-        replayed = replay(accesses, before.value, before.mod_revision)
+        replayed = replay(accesses, before.record)
         revisions = {each.revision for each in accesses if each.action is AccessAction.PUT} - {None}
         results_match = replayed.results_match and revisions <= {each.revision for each in changes}
+        if call.is_strict:  # a get of the call's own write reports 0 if it lacks the revision
+            known = {None, 0, before.record.revision, *(each.revision for each in changes)}
+            results_match &= all(each.revision in known for each in accesses)
         if replayed.refusal is not None or replayed.values != values or not results_match:
             found = "no key" if before.change is None else describe_change(before.change)
             detail = f"a call and its results do not explain {describe_change(last)}, after {found}"
             raise Contradiction(detail, before.moment.operation, operation)
-        if accesses[0].action is AccessAction.PUT and replay(accesses, None, 0).values == values:
+        may_hide_expiry = not call.is_strict and accesses[0].action is AccessAction.PUT
+        if may_hide_expiry and replay(accesses, ABSENT).values == values:
             self._append_expired_state(timeline)
         expires_ns = inf if last.value is None else self._expiry(operation, accesses, before)
-        timeline.append(KeyState(last.value, last.revision, moment, last, expires_ns))
+        record = _record_after(before.record, changes, replayed.ttl_s)
+        timeline.append(KeyState(record, last.revision, moment, last, expires_ns))
 
     def _expiry(
         self, operation: Operation, accesses: Sequence[KeyAccess], before: KeyState
@@ -151,14 +157,22 @@ class WriteTimelines:
             raise Contradiction(f"{describe_change(change)} ended no TTL", before.moment.operation)
         self._append_expired_state(timeline)
         moment.start_ns = before.expires_ns
-        timeline.append(KeyState(None, change.revision, moment, change))
+        timeline.append(KeyState(ABSENT, change.revision, moment, change))
 
     def _append_expired_state(self, timeline: KeyTimeline) -> None:
         """If the key's last value has a TTL, appends a state in which that value has expired."""
         last = timeline.states[-1]
         if last.expires_ns != inf:
             moment = self._schedule.add()
-            timeline.append(KeyState(None, last.revision, moment, hidden_ns=last.expires_ns))
+            timeline.append(KeyState(ABSENT, last.revision, moment, hidden_ns=last.expires_ns))
+
+
+def _record_after(
+    record: ModelRecord, changes: Sequence[RecordedChange], ttl_s: float | None
+) -> ModelRecord:
+    for change in changes:
+        record = record.written(change.value, change.revision, ttl_s)
+    return record
 
 
 def _may_be_late(effect: AtomicEffect) -> bool:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
@@ -16,6 +16,7 @@ from kvstore.errors import ConditionFailed, Fenced, KVStoreError, NotANumber
 from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall, RefusalReason
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.operation import OpKind
+from kvstore.proof.workloads.mixed.grpc_caller import GrpcCaller
 from kvstore.proof.workloads.mixed.state import MixedState
 from kvstore.proof.workloads.session import WorkloadSession
 
@@ -40,6 +41,8 @@ class Actor:
     """The actor's last read of each key, from which it builds conditions."""
     limit_s: float | None = None
     """The time within which each call must succeed, for the starvation check."""
+    grpc: GrpcCaller | None = None
+    """If set, the actor writes through plain gRPC, and has that caller's session."""
 
     @property
     def client(self) -> AsyncClient:
@@ -72,7 +75,9 @@ class Actor:
         A failed condition, a non-numeric value or a fence rejection ends the block, and is recorded
         as the call's result.
         """
-        call.limit_s = self.limit_s
+        call.limit_s, call.is_strict = self.limit_s, self.shared.is_upgraded
+        if self.grpc is not None:
+            call.features, call.session = (*call.features, Feature.GRPC), self.grpc.session
         with self.session.recording(OpKind.MIXED, self.shared.prefix, call=call):
             try:
                 yield
@@ -86,6 +91,29 @@ class Actor:
                     detail = f"{call.fence} was refused because of token {fenced.token}"
                     raise Violation("fences", detail) from fenced
 
+    async def record_together(
+        self,
+        calls: Sequence[MixedCall],
+        run: Callable[[], Awaitable[list[KVStoreError | None]]],
+    ) -> None:
+        """Records one client call as several `calls`. `run` makes it, and returns the error of each
+        of the `calls`, or raises the error of all."""
+        with ExitStack() as all_recordings:
+            recordings = [all_recordings.enter_context(ExitStack()) for _ in calls]
+            for recording, call in zip(recordings, calls, strict=True):
+                recording.enter_context(self.recording(call))
+            try:
+                errors = await run()
+            except KVStoreError as problem:
+                errors = [problem] * len(calls)
+            for recording, error in zip(recordings, errors, strict=True):
+                with suppress(KVStoreError), recording:
+                    if error is not None:
+                        raise error
+        for call, error in zip(calls, errors, strict=True):
+            if error is not None and call.refusal is None:
+                raise error
+
     def record_reads(
         self, keys: Sequence[bytes], records: Mapping[bytes, Record | None]
     ) -> list[KeyAccess]:
@@ -95,11 +123,24 @@ class Actor:
         """
         reads = []
         for key in dict.fromkeys([*keys, *records]):
-            record = records.get(key)
-            value, revision = (None, 0) if record is None else (record.value, record.mod_revision)
-            self.last_reads[key] = KeyAccess(AccessAction.GET, key, value, revision=revision)
+            self.last_reads[key] = record_read(key, records.get(key))
             reads.append(self.last_reads[key])
         return reads
+
+
+def record_read(key: bytes, record: Record | None) -> KeyAccess:
+    """Returns the history's read for a call that has received `record`."""
+    if record is None:
+        return KeyAccess(AccessAction.GET, key, revision=0)
+    return KeyAccess(
+        AccessAction.GET,
+        key,
+        record.value,
+        revision=record.mod_revision,
+        version=record.version,
+        create_revision=record.create_revision,
+        has_ttl=record.expiry_ms > 0,
+    )
 
 
 async def run_all(*tasks: Awaitable[None]) -> None:

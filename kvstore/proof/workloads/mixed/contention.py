@@ -7,7 +7,6 @@ healthy cluster with idle processors, so the workload runs in simulation.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -18,7 +17,7 @@ from kvstore.errors import KVStoreError
 from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall
 from kvstore.proof.workloads.mixed import range_transactions, transactions, writes
 from kvstore.proof.workloads.mixed.actor import Actor, run_all
-from kvstore.proof.workloads.mixed.workload import FEATURE_ACTIONS, MixedWorkload
+from kvstore.proof.workloads.mixed.workload import FEATURE_ACTIONS, ActorAction, MixedWorkload
 from kvstore.proof.workloads.session import WorkloadSession
 
 LIMIT_S: Final = 1.0
@@ -29,8 +28,6 @@ _FIRST_CLIENT: Final = 1000
 """The first client number that crowds use in the history."""
 _TTL_S: Final = 0.3
 _WARM_UP_S: Final = 0.15
-
-ActorAction = Callable[[Actor], Awaitable[None]]
 
 
 class ContentionWorkload(MixedWorkload):

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from itertools import count
 from typing import Final
 
+from kvstore.cluster.levels import LEVEL
 from kvstore.codec.change import Fence
 from kvstore.codec.routing import partition_for
 
@@ -20,6 +21,7 @@ class MixedState:
 
     def __init__(self, prefix: bytes) -> None:
         self.prefix: Final = prefix + b"data/"
+        self._ids: Final = prefix + b"ids/"
         self.tags: Final = [self.prefix + tag for tag in _TAGS]
         self.keys: Final = [tag + b"%d" % n for tag in self.tags for n in range(_KEYS_PER_TAG)]
         self.lock: Final = prefix + _TAGS[0] + b"lock"
@@ -38,6 +40,15 @@ class MixedState:
         self.last_set = b"", -1
         """The last prefix that became read-only, and `lifts_ended` before the call that set it."""
         self._numbers = count(1)
+
+    @property
+    def is_upgraded(self) -> bool:
+        """Whether the cluster has the highest feature level."""
+        return self.feature_level >= LEVEL
+
+    def id_key(self, key: bytes) -> bytes:
+        """Returns a new key with the hash tag of `key`, outside the keys that are judged."""
+        return self._ids + tag_prefix(key).removeprefix(self.prefix) + b"%d" % self.unique_number()
 
     def unique_number(self) -> int:
         """Returns a number that no write has used."""

@@ -1,4 +1,4 @@
-"""Transactions through each of the client's APIs: transaction(), begin() and run()."""
+"""Transactions through each of the client's APIs: transaction(), begin(), run() and update()."""
 
 from __future__ import annotations
 
@@ -8,20 +8,21 @@ from typing import Final
 
 from kvstore.client.txn import pieces
 from kvstore.client.txn.transaction import AsyncTransaction
-from kvstore.codec.record import Record
 from kvstore.codec.transaction import OPERATIONS_MAX
 from kvstore.errors import ConditionFailed, InvalidArgument, NotANumber, TransactionConflict
-from kvstore.operations import Compare, Get
-from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall, RefusalReason
-from kvstore.proof.workloads.mixed.actor import Actor
+from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall
+from kvstore.proof.judge.finding import Violation
+from kvstore.proof.workloads.mixed.actor import Actor, record_read
+from kvstore.proof.workloads.mixed.branches import compare_and_do
+from kvstore.proof.workloads.mixed.reads import existence_read, ttl_read
 from kvstore.proof.workloads.mixed.writes import (
-    add_condition,
+    arguments_of,
     draw_action,
     draw_fence,
     draw_write,
     features_of,
     operation_of,
-    record_result,
+    plain_put,
     write,
 )
 
@@ -32,11 +33,11 @@ TransactionBody = Callable[[AsyncTransaction[bytes]], Awaitable[None]]
 
 async def transact(actor: Actor, feature: Feature) -> None:
     """Runs a transaction on the actor's key and some others. `feature` says which kind."""
-    keys = _draw_keys(actor, feature)
+    keys = draw_keys(actor, feature)
     if feature is Feature.READ_ONLY_TRANSACTION:
         accesses = [KeyAccess(AccessAction.GET, key) for key in keys]
     else:
-        accesses = _draw_accesses(actor, keys)
+        accesses = draw_accesses(actor, keys)
     await run_accesses(actor, feature, accesses)
     if actor.shared.spans_partitions(keys) and actor.random.random() < 0.5:
         await _race_with_commit(actor, actor.random.choice(keys), feature)
@@ -72,14 +73,29 @@ async def run_accesses(actor: Actor, feature: Feature, accesses: list[KeyAccess]
         actor.with_fence(call, await draw_fence(actor))
     call.is_spread |= has_small_pieces()
     call.features = (*features, *features_of(accesses))
-    retrying, once = (
-        partial(each, body=partial(_run_attempt, call)) for each in (run_with_retries, run_once)
-    )
-    forms: list[Callable[[Actor, MixedCall], Awaitable[None]]] = [retrying, once]
-    if feature is not Feature.EXPLICIT_COMMIT:
-        forms += [retrying, _run_compare_and_do]
+    draw = actor.random.random()
+    if actor.grpc is not None or (draw < 0.3 and feature is not Feature.EXPLICIT_COMMIT):
+        await compare_and_do(actor, call)
+        return
+    run = run_with_retries if draw < 0.7 else run_once
     with actor.recording(call):
-        await actor.random.choice(forms)(actor, call)
+        await run(actor, call, partial(_run_attempt, actor, call, accesses, dict(actor.last_reads)))
+
+
+async def update(actor: Actor) -> None:
+    """Replaces the value of the actor's key with `AsyncClient.update`."""
+    get, put = KeyAccess(AccessAction.GET, actor.key), plain_put(actor, actor.key)
+    put.keep_ttl = keep_ttl = actor.shared.is_upgraded
+
+    def replace_value(value: bytes | None) -> bytes:
+        get.value = value
+        return put.value or b""
+
+    with actor.recording(
+        MixedCall((Feature.TRANSACTION,), [get, put], is_spread=has_small_pieces())
+    ):
+        if await actor.client.update(put.key, replace_value, keep_ttl=keep_ttl) != put.value:
+            raise Violation("transactions", "update has not returned the new value")
 
 
 def has_small_pieces() -> bool:
@@ -90,7 +106,8 @@ def has_small_pieces() -> bool:
     return pieces.PIECE_KEYS < OPERATIONS_MAX
 
 
-def _draw_keys(actor: Actor, feature: Feature) -> list[bytes]:
+def draw_keys(actor: Actor, feature: Feature) -> list[bytes]:
+    """Returns the actor's key and some others, for a transaction of the kind `feature`."""
     random, shared = actor.random, actor.shared
     if feature is Feature.TRANSACTION:
         others = random.sample(shared.sibling_keys(actor.key), random.randint(0, _OTHER_KEYS_MAX))
@@ -105,7 +122,7 @@ def _draw_keys(actor: Actor, feature: Feature) -> list[bytes]:
     return keys
 
 
-def _draw_accesses(actor: Actor, keys: Sequence[bytes]) -> list[KeyAccess]:
+def draw_accesses(actor: Actor, keys: Sequence[bytes]) -> list[KeyAccess]:
     """Returns random reads and writes of `keys` for one transaction.
 
     A few of the reads follow the transaction's own write to the same key.
@@ -122,18 +139,59 @@ def _draw_accesses(actor: Actor, keys: Sequence[bytes]) -> list[KeyAccess]:
     return accesses
 
 
-async def _run_attempt(call: MixedCall, transaction: AsyncTransaction[bytes]) -> None:
-    """Runs the accesses of `call` as one attempt of a transaction.
+async def _run_attempt(
+    actor: Actor,
+    call: MixedCall,
+    planned: list[KeyAccess],
+    remembered: dict[bytes, KeyAccess],
+    transaction: AsyncTransaction[bytes],
+) -> None:
+    """Runs the `planned` accesses as one attempt of a transaction.
 
-    Every attempt makes the same writes, and `call` keeps the values that the last attempt read.
+    `call` always has all the writes, and the reads that the last attempt has completed. Instead of
+    reading a key, one attempt may expect the value that is `remembered`.
     """
-    for access in call.accesses:
-        if access.action is AccessAction.GET:
-            access.value = await transaction.get(access.key)
+    random, written = actor.random, set()
+    call.accesses = call.writes
+    for position, access in enumerate(planned):
+        key = access.key
+        if access.action is not AccessAction.GET:
+            written.add(key)
+            has_condition = Feature.CONDITION in features_of([access])
+            if random.random() < 0.3 or (has_condition and access.action is AccessAction.TOUCH):
+                transaction.do(operation_of(access))
+            else:
+                getattr(transaction, access.action.value)(**arguments_of(access))
+            continue
+        if key not in written and key in remembered and random.random() < 0.3:
+            read = KeyAccess(AccessAction.GET, key, remembered.pop(key).value)
+            transaction.expect(key, read.value)
+        elif key not in written and random.random() < 0.25:
+            read = record_read(key, (await transaction.get_many_records([key])).get(key))
         else:
-            transaction.do(operation_of(access))
+            read = await _read(transaction, key, random.random())
+        call.accesses.insert(position, read)
     if Feature.EXPLICIT_COMMIT in call.features:
-        await transaction.commit()
+        await _commit(transaction, asks_first=random.random() < 0.3)
+
+
+async def _read(transaction: AsyncTransaction[bytes], key: bytes, draw: float) -> KeyAccess:
+    if draw < 0.1:
+        return existence_read(key, await transaction.exists(key))
+    if draw < 0.25:
+        return ttl_read(key, await transaction.ttl(key))
+    if draw < 0.4:
+        return KeyAccess(AccessAction.GET, key, (await transaction.get_many([key])).get(key))
+    return KeyAccess(AccessAction.GET, key, await transaction.get(key))
+
+
+async def _commit(transaction: AsyncTransaction[bytes], *, asks_first: bool) -> None:
+    """Commits, which must fail if `changed` has named a key that existed when it was read."""
+    changed = await transaction.changed() if asks_first else None
+    is_doomed = changed is not None and bool(await transaction.get_many_records([changed]))
+    await transaction.commit()
+    if is_doomed:
+        raise Violation("transactions", f"a transaction has committed after {changed!r} changed")
 
 
 async def run_once(actor: Actor, call: MixedCall, body: TransactionBody) -> None:
@@ -156,36 +214,3 @@ async def run_with_retries(actor: Actor, call: MixedCall, body: TransactionBody)
         # `client.run` refuses an explicit commit in its function, which guarantees that nothing
         # was applied.
         raise TransactionConflict(str(problem)) from problem
-
-
-async def _run_compare_and_do(actor: Actor, call: MixedCall) -> None:
-    """Runs `call` with `AsyncClient.transaction`, sometimes guarded by a comparison."""
-    accesses = list(call.accesses)
-    compare = []
-    if actor.draw_feature(Feature.CONDITION, 0.5):
-        guard = KeyAccess(AccessAction.COMPARE, accesses[0].key)
-        add_condition(actor, guard)
-        call.accesses.insert(0, guard)
-        compare.append(_comparison(guard))
-    then = [
-        Get(each.key) if each.action is AccessAction.GET else operation_of(each)
-        for each in accesses
-    ]
-    # The caller learns these reads only with the result, which may never come.
-    call.accesses = [each for each in call.accesses if each.action is not AccessAction.GET]
-    done = await actor.client.transaction(compare, then, fence=call.fence)
-    if not done.succeeded:
-        call.refusal = RefusalReason.CONDITION
-        return
-    for access, result in zip(accesses, done.results, strict=True):
-        if access.action is not AccessAction.GET:
-            record_result(access, result)
-        elif isinstance(result, Record):
-            access.value, access.revision = result.value, result.mod_revision
-    call.accesses = [*call.accesses[: len(compare)], *accesses]
-
-
-def _comparison(guard: KeyAccess) -> Compare:
-    if guard.if_value is not None:
-        return Compare.value(guard.key, "==", guard.if_value)
-    return Compare.mod_revision(guard.key, "==", guard.if_revision or 0)

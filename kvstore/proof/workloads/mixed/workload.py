@@ -20,6 +20,8 @@ from kvstore.cluster import levels
 from kvstore.errors import Unavailable
 from kvstore.proof.judge.call import AccessAction, Feature
 from kvstore.proof.workloads.mixed import (
+    batches,
+    grpc_calls,
     range_transactions,
     read_only,
     reads,
@@ -32,6 +34,8 @@ from kvstore.proof.workloads.mixed.actor import Actor, run_all
 from kvstore.proof.workloads.mixed.state import MixedState
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.workload import Workload
+
+ActorAction = Callable[[Actor], Awaitable[None]]
 
 
 async def _read_through_near_cache(actor: Actor) -> None:
@@ -50,6 +54,15 @@ async def _read_through_near_cache(actor: Actor) -> None:
     await run_all(use_and_read(), reads.read_repeatedly(actor))
 
 
+def _mostly(usual: ActorAction, *others: ActorAction) -> ActorAction:
+    """Returns an action that runs `usual`, and now and then one of the `others` instead."""
+
+    def run(actor: Actor) -> Awaitable[None]:
+        return (usual if actor.random.random() < 0.75 else actor.random.choice(others))(actor)
+
+    return run
+
+
 _TRANSACTIONS: Final = (
     Feature.TRANSACTION,
     Feature.CROSS_PARTITION,
@@ -57,28 +70,32 @@ _TRANSACTIONS: Final = (
     Feature.READ_ONLY_TRANSACTION,
     Feature.EXPLICIT_COMMIT,
 )
-FEATURE_ACTIONS: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
+FEATURE_ACTIONS: Final[dict[Feature, ActorAction]] = {
     Feature.PUT: partial(writes.write_key, action=AccessAction.PUT),
     Feature.DELETE: partial(writes.write_key, action=AccessAction.DELETE),
     Feature.COUNTER: partial(writes.write_key, action=AccessAction.INCREMENT),
     Feature.APPEND: partial(writes.write_key, action=AccessAction.APPEND),
-    Feature.CONDITION: writes.write_conditionally,
-    Feature.TTL: writes.write_with_ttl,
+    Feature.CONDITION: _mostly(
+        writes.write_conditionally, writes.put_if_exists, transactions.update
+    ),
+    Feature.TTL: _mostly(writes.write_with_ttl, reads.read_ttl),
     Feature.FENCE: writes.write_fenced,
     Feature.LOCK: writes.write_under_lock,
     **{each: partial(transactions.transact, feature=each) for each in _TRANSACTIONS},
     Feature.RANGE_TRANSACTION: range_transactions.transact,
     Feature.GET: reads.read_key,
-    Feature.SESSION_READ: reads.read_in_session,
+    Feature.SESSION_READ: _mostly(reads.read_in_session, reads.read_with_token),
     Feature.STALE_READ: reads.read_stale,
     Feature.NEAR_CACHE: _read_through_near_cache,
-    Feature.SCAN: reads.scan,
+    Feature.SCAN: _mostly(reads.scan, reads.count),
     Feature.CONSISTENT_SCAN: partial(reads.scan, consistent=True),
-    Feature.WATCH: watches.watch,
+    Feature.WATCH: _mostly(watches.watch, reads.wait_for_change),
     Feature.BACKUP: reads.back_up,
     Feature.SNAPSHOT: snapshots.read_snapshot,
     Feature.CLUSTER_BACKUP: snapshots.back_up_cluster,
     Feature.READ_ONLY_PREFIX: read_only.hold_read_only,
+    Feature.BATCH: batches.write_batch,
+    Feature.GRPC: grpc_calls.use_grpc,
 }
 """For each feature, the function with which an actor exercises it."""
 
@@ -144,7 +161,9 @@ class MixedWorkload(Workload):
             shared = self._shared
             await read_only.lift_all(session.client, shared)
             for tag in shared.tags:
-                await reads.scan(Actor(session, shared, Random(tag), (), (), tag))
+                await reads.scan(
+                    Actor(session, shared, Random(tag), (), (), tag), needs_records=True
+                )
             if not await self._recorder.record(session):
                 raise Unavailable(f"the changes of {key!r} did not come in time")
 

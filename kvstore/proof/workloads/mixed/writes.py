@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
+from dataclasses import fields
 from typing import Any, Final
 
 from kvstore.client.lock.lock import Lock
 from kvstore.cluster import levels
 from kvstore.codec.change import Fence
+from kvstore.errors import ConditionFailed
 from kvstore.operations import Append, Delete, Increment, Put, Touch
+from kvstore.operations.arguments import UNSET
 from kvstore.operations.operation import Write
 from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall
-from kvstore.proof.workloads.mixed.actor import Actor
-from kvstore.proof.workloads.mixed.reads import read_key
+from kvstore.proof.workloads.mixed.actor import Actor, record_read
+from kvstore.proof.workloads.mixed.reads import existence_read, read_key
 
 _TTLS_S: Final = (0.005, 0.02, 0.1, 0.2, 0.4, 2.0)
 _LOCK_TTL_S: Final = 0.5
@@ -27,6 +30,8 @@ _FEATURES: Final = {
     AccessAction.APPEND: Feature.APPEND,
     AccessAction.TOUCH: Feature.TTL,
 }
+ACTIONS: Final = tuple(_FEATURES)
+"""All kinds of write."""
 _OPERANDS: Final = {
     AccessAction.PUT: b"0%d",
     AccessAction.INCREMENT: b"%d",
@@ -74,6 +79,13 @@ def draw_write(actor: Actor, action: AccessAction, key: bytes) -> KeyAccess:
     return access
 
 
+def plain_put(actor: Actor, key: bytes) -> KeyAccess:
+    """Returns a put of a unique value, without options."""
+    return KeyAccess(
+        AccessAction.PUT, key, _OPERANDS[AccessAction.PUT] % actor.shared.unique_number()
+    )
+
+
 def add_condition(actor: Actor, access: KeyAccess) -> None:
     """Adds the condition that the key is unchanged since the actor's last read, or absent."""
     seen = actor.last_reads.get(access.key)
@@ -118,6 +130,17 @@ def operation_of(access: KeyAccess) -> Put | Delete | Increment | Append | Touch
     return Put(key, value, ttl_s, keep_ttl=keep_ttl, **conditions)
 
 
+def arguments_of(access: KeyAccess) -> dict[str, Any]:
+    """Returns the arguments for the method that is named after the action of a write."""
+    operation = operation_of(access)
+    given = {each.name: getattr(operation, each.name) for each in fields(operation)}
+    return {name: each for name, each in given.items() if name == "ttl" or not _is_default(each)}
+
+
+def _is_default(option: object) -> bool:
+    return option is None or option is False or option is UNSET
+
+
 def record_result(access: KeyAccess, result: object) -> None:
     """Records what the client returned for a write."""
     if isinstance(result, int):
@@ -139,8 +162,38 @@ async def write(
         MixedCall((*features_of([access]), *fenced, *extra_features), [access]), fence
     )
     with actor.recording(call):
+        try:
+            record_result(access, await _send(actor, call, access))
+        except ConditionFailed as problem:
+            seen = KeyAccess(AccessAction.INSPECT, access.key, revision=problem.revision)
+            call.accesses.insert(0, seen)
+            raise
+
+
+async def _send(actor: Actor, call: MixedCall, access: KeyAccess) -> object:
+    """Makes the write `access` in one of the ways that the actor has, and returns its result."""
+    if actor.grpc is not None:
+        return await actor.grpc.write(access, call.fence)
+    draw, method = actor.random.random(), getattr(actor.client, access.action.value)
+    if draw < 0.3:
         operation: Write[Any] = operation_of(access)
-        record_result(access, await actor.client.apply(operation, fence=fence))
+        return await actor.client.apply(operation, fence=call.fence)
+    if draw < 0.8 or access.action not in (AccessAction.PUT, AccessAction.DELETE):
+        return await method(**arguments_of(access), fence=call.fence)
+    result = await method(**arguments_of(access), return_previous=True, fence=call.fence)
+    call.accesses.insert(0, record_read(access.key, result.previous))
+    return result.revision if access.action is AccessAction.PUT else result.deleted
+
+
+async def put_if_exists(actor: Actor) -> None:
+    """Puts the actor's key only if it exists."""
+    put = plain_put(actor, actor.key)
+    call = MixedCall((Feature.CONDITION,), [existence_read(put.key, exists=True), put])
+    with actor.recording(call):
+        try:
+            put.revision = await actor.client.put(put.key, put.value or b"", if_exists=True)
+        except ConditionFailed:
+            call.accesses = [existence_read(put.key, exists=False)]
 
 
 async def write_key(actor: Actor, action: AccessAction) -> None:

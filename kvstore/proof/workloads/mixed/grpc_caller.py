@@ -1,0 +1,146 @@
+"""A caller that uses only the plain calls of the gRPC service `KV`, as docs/use/grpc.md says."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+from typing import Any, Final
+
+from kvstore.client import AsyncClient
+from kvstore.codec.change import Fence
+from kvstore.codec.record import Record
+from kvstore.errors import (
+    ConditionFailed,
+    Fenced,
+    InvalidArgument,
+    KVStoreError,
+    NotANumber,
+    Outcome,
+    OutcomeUnknown,
+    Unavailable,
+)
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.methods import Method
+from kvstore.net.status import NUMBER_KEY, OUTCOME_KEY, REASON_KEY, CallFailed, Code
+from kvstore.operations import Compare, OperationResult, TransactionResult
+from kvstore.proof.judge.call import AccessAction, KeyAccess
+
+_OPERANDS: Final = {AccessAction.PUT: "value", AccessAction.APPEND: "suffix"}
+_RESULTS: Final = {
+    AccessAction.DELETE: "deleted",
+    AccessAction.INCREMENT: "number",
+    AccessAction.APPEND: "length",
+    AccessAction.TOUCH: "touched",
+}
+_RELATIONS: Final = {"==": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER"}
+
+
+class GrpcCaller:
+    """Sends each call to a random node, once. It borrows only the connections of `client`."""
+
+    def __init__(self, client: AsyncClient, random: Random, session: int) -> None:
+        self._client = client
+        self._random = random
+        self.session: Final = session
+        """The number of the caller's session in the history."""
+        self.indexes: Final[dict[int, int]] = {}
+        """The highest index in the caller's receipts, by partition."""
+
+    async def call(self, name: str, **fields: Any) -> Any:
+        """Makes the call `name`, and notes its receipts. Raises KVStoreError."""
+        dispatcher, deadline_s = await self._client._core.begin(None)
+        address = self._random.choice([each.address for each in dispatcher.routing.nodes.values()])
+        request, response_type = getattr(pb, f"{name}Request"), getattr(pb, f"{name}Response")
+        timeout_s = max(0.001, deadline_s - dispatcher.loop.time())
+        try:
+            response = await dispatcher.connections.to(address).call(
+                Method(request, response_type), request(**fields), timeout_s
+            )
+        except CallFailed as failure:
+            raise _error_of(failure) from failure
+        one = [response.receipt] if hasattr(response, "receipt") else []
+        for each in (*one, *getattr(response, "receipts", ())):
+            self.indexes[each.partition_id] = max(
+                each.index, self.indexes.get(each.partition_id, 0)
+            )
+        return response
+
+    async def write(self, access: KeyAccess, fence: Fence | None) -> OperationResult:
+        """Makes the write `access`, and returns what the Python client would."""
+        name = access.action.value.title()
+        return _result_of(access, await self.call(name, **_fields_of(access), fence=_fence(fence)))
+
+    async def transaction(
+        self,
+        compare: Sequence[Compare],
+        then: Sequence[KeyAccess],
+        otherwise: Sequence[KeyAccess],
+        fence: Fence | None = None,
+    ) -> TransactionResult:
+        """Runs a transaction, whose writes must have no conditions of their own."""
+        response = await self.call(
+            "Transaction",
+            compare=[_comparison(each) for each in compare],
+            then=[{each.action.value: _fields_of(each)} for each in then],
+            otherwise=[{each.action.value: _fields_of(each)} for each in otherwise],
+            fence=_fence(fence),
+        )
+        pairs = zip(then if response.succeeded else otherwise, response.results, strict=True)
+        results = [_result_of(each, getattr(result, each.action.value)) for each, result in pairs]
+        return TransactionResult(response.succeeded, results)
+
+
+def record_from(message: pb.Record) -> Record | None:
+    """Converts the record of a response, which is empty for an absent key."""
+    numbers = message.version, message.create_revision, message.mod_revision, message.expiry_ms
+    return Record(message.value, *numbers) if message.key else None
+
+
+def _fields_of(access: KeyAccess) -> dict[str, Any]:
+    fields: dict[str, Any] = {
+        "key": access.key,
+        "ttl_ms": access.ttl_s and round(access.ttl_s * 1000),
+        "keep_ttl": access.keep_ttl,
+        "if_revision": access.if_revision,
+        "if_value": access.if_value,
+    }
+    if access.action is AccessAction.INCREMENT:
+        fields["by"] = int(access.value or 0)
+    elif access.action in _OPERANDS:
+        fields[_OPERANDS[access.action]] = access.value
+    return {name: each for name, each in fields.items() if each is not None}
+
+
+def _result_of(access: KeyAccess, response: Any) -> OperationResult:
+    if access.action is AccessAction.GET:
+        return record_from(response.record)
+    if access.action is AccessAction.PUT:
+        return response.revision or None
+    return int(getattr(response, _RESULTS[access.action]))
+
+
+def _fence(fence: Fence | None) -> pb.Fence | None:
+    return None if fence is None else pb.Fence(lock=fence.lock, token=fence.token)
+
+
+def _comparison(compare: Compare) -> dict[str, Any]:
+    return {
+        "key": compare.key,
+        "subject": f"SUBJECT_{compare.subject.name}",
+        "relation": f"RELATION_{_RELATIONS[compare.relation]}",
+        "number" if isinstance(compare.operand, int) else "value": compare.operand,
+    }
+
+
+def _error_of(failure: CallFailed) -> KVStoreError:
+    trailers, message = failure.trailers, str(failure)
+    if trailers.get(OUTCOME_KEY) != Outcome.DEFINITE.value:
+        return OutcomeUnknown(message)
+    match trailers.get(REASON_KEY):
+        case "condition-failed":
+            return ConditionFailed(message, int(trailers[NUMBER_KEY]))
+        case "fenced":
+            return Fenced(message, int(trailers[NUMBER_KEY]))
+        case "not-a-number":
+            return NotANumber(message)
+    return (InvalidArgument if failure.code is Code.INVALID_ARGUMENT else Unavailable)(message)

@@ -1,0 +1,61 @@
+"""Faults of release 0.11.0, planted again: random runs find each without a script."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvstore.client.txn.state import TxnState
+from kvstore.client.txn.two_phase import TwoPhaseCommit
+from kvstore.proof.judge.call import Feature
+from kvstore.proof.simulation.faults import PROFILES
+from kvstore.replica.expiry import KeyExpirer
+from kvstore.service.kv.plain_calls import PlainCalls
+from tests.simulation import seeds
+from tests.simulation.promises.test_first_calls import add_first_calls
+from tests.simulation.test_mixed import first_failure, is_lopsided, is_small
+
+pytestmark = pytest.mark.timeout(900)
+
+
+def test_a_put_that_revives_an_expired_key_is_found(monkeypatch):
+    monkeypatch.setattr(KeyExpirer, "_expire_before_puts", lambda *_: None)
+    monkeypatch.setattr("kvstore.replica.expiry.EXPIRED_PER_TICK_MAX", 0)  # as behind a backlog
+    assert " ttl " in first_failure(monkeypatch, Feature.PUT, Feature.TTL, Feature.SCAN)
+
+
+def test_a_grpc_transaction_with_only_one_receipt_is_found(monkeypatch):
+    transaction = PlainCalls._transaction
+
+    async def with_one_receipt(*arguments):
+        response = await transaction(*arguments)
+        response.ClearField("receipts")
+        return response
+
+    monkeypatch.setattr(PlainCalls, "_transaction", with_one_receipt)
+    assert "which the session had seen" in first_failure(
+        monkeypatch, Feature.GRPC, fits=is_lopsided
+    )
+
+
+def test_a_rejection_after_outdated_reads_is_found(monkeypatch):
+    async def trust(*_arguments, **_options):
+        pass
+
+    monkeypatch.setattr(TxnState, "_confirm_rejection", trust)
+    features = Feature.CROSS_PARTITION, Feature.CONDITION, Feature.COUNTER, Feature.APPEND
+    assert "refused" in first_failure(monkeypatch, *features)
+
+
+def test_conflicts_of_new_clients_are_found(monkeypatch):
+    commit = TwoPhaseCommit._commit
+
+    async def with_an_old_ticket(self, in_order):
+        self._dispatcher.indexes._applied.clear()
+        try:
+            return await commit(self, in_order)
+        finally:
+            self.had_old_ticket = False
+
+    monkeypatch.setattr(TwoPhaseCommit, "_commit", with_an_old_ticket)
+    add_first_calls(monkeypatch)
+    assert "it took too long" in seeds.first_failure(PROFILES["mixed"], is_small, tuple).detail
