@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from kvstore import OutcomeUnknown
+from kvstore.client.scan import range_ops
 from kvstore.client.txn.state import TxnState
 from kvstore.client.txn.two_phase import TwoPhaseCommit
-from kvstore.proof.judge.call import Feature
+from kvstore.operations.operation import revision_of_write
+from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess
+from kvstore.proof.simulation.clients import worker
 from kvstore.proof.simulation.faults import PROFILES
+from kvstore.proof.workloads.mixed import transactions
+from kvstore.proof.workloads.mixed.writes import plain_put
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.service.kv.plain_calls import PlainCalls
 from tests.simulation import seeds
@@ -15,6 +23,14 @@ from tests.simulation.promises.test_first_calls import add_first_calls
 from tests.simulation.test_mixed import first_failure, is_lopsided, is_small
 
 pytestmark = pytest.mark.timeout(900)
+
+
+@pytest.fixture(autouse=True)
+def busy_workers(monkeypatch):
+    settings = worker.WorkerSettings
+    monkeypatch.setattr(
+        worker, "WorkerSettings", lambda *x: replace(settings(*x), think_s_mean=0.02)
+    )
 
 
 def test_a_put_that_revives_an_expired_key_is_found(monkeypatch):
@@ -42,7 +58,15 @@ def test_a_rejection_after_outdated_reads_is_found(monkeypatch):
         pass
 
     monkeypatch.setattr(TxnState, "_confirm_rejection", trust)
-    features = Feature.CROSS_PARTITION, Feature.CONDITION, Feature.COUNTER, Feature.APPEND
+    monkeypatch.setattr(transactions, "run_with_retries", transactions.run_once)
+
+    def with_conditions(actor, keys):
+        """Reads all keys but the first, which must be absent."""
+        put = replace(plain_put(actor, keys[0]), if_revision=0)
+        return [*(KeyAccess(AccessAction.GET, key) for key in keys[1:]), put]
+
+    features = Feature.CROSS_PARTITION, Feature.PUT, Feature.SCAN
+    monkeypatch.setattr(transactions, "draw_accesses", with_conditions)
     assert "refused" in first_failure(monkeypatch, *features)
 
 
@@ -59,3 +83,24 @@ def test_conflicts_of_new_clients_are_found(monkeypatch):
     monkeypatch.setattr(TwoPhaseCommit, "_commit", with_an_old_ticket)
     add_first_calls(monkeypatch)
     assert "it took too long" in seeds.first_failure(PROFILES["mixed"], is_small, tuple).detail
+
+
+def test_a_range_delete_that_is_sent_anew_is_found(monkeypatch):
+    async def delete_page(dispatcher, page, delete, _receipts, timeout_s):
+        async def delete_key(key, timeout_s):
+            deadline_s = dispatcher.loop.time() + timeout_s
+            return revision_of_write(
+                key, await dispatcher.write(delete[0], key, delete[1], deadline_s)
+            )
+
+        deleted = 0
+        for key in page:
+            try:
+                deleted += await delete_key(key, timeout_s) != 0
+            except OutcomeUnknown:
+                await delete_key(key, 4 * timeout_s)
+                deleted += 1
+        return deleted
+
+    monkeypatch.setattr(range_ops, "_delete_page", delete_page)
+    assert " batch" in first_failure(monkeypatch, Feature.BATCH, Feature.PUT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
@@ -27,6 +28,7 @@ from kvstore.proof.workloads.mixed.writes import (
 )
 
 _OTHER_KEYS_MAX: Final = 3
+_WORK_S_MEAN: Final = 0.02
 
 TransactionBody = Callable[[AsyncTransaction[bytes]], Awaitable[None]]
 
@@ -171,6 +173,8 @@ async def _run_attempt(
         else:
             read = await _read(transaction, key, random.random())
         call.accesses.insert(position, read)
+    if random.random() < 0.2:  # lets other clients change what was read
+        await asyncio.sleep(random.expovariate(1 / _WORK_S_MEAN))
     if Feature.EXPLICIT_COMMIT in call.features:
         await _commit(transaction, asks_first=random.random() < 0.3)
 
