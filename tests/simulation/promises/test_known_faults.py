@@ -11,11 +11,10 @@ from kvstore.client.scan import range_ops
 from kvstore.client.txn.state import TxnState
 from kvstore.client.txn.two_phase import TwoPhaseCommit
 from kvstore.operations.operation import revision_of_write
-from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess
+from kvstore.proof.judge.call import Feature
 from kvstore.proof.simulation.clients import worker
 from kvstore.proof.simulation.faults import PROFILES
-from kvstore.proof.workloads.mixed import transactions
-from kvstore.proof.workloads.mixed.writes import plain_put
+from kvstore.proof.workloads.mixed import MixedWorkload, transactions
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.service.kv.plain_calls import PlainCalls
 from tests.simulation import seeds
@@ -59,14 +58,8 @@ def test_a_rejection_after_outdated_reads_is_found(monkeypatch):
 
     monkeypatch.setattr(TxnState, "_confirm_rejection", trust)
     monkeypatch.setattr(transactions, "run_with_retries", transactions.run_once)
-
-    def with_conditions(actor, keys):
-        """Reads all keys but the first, which must be absent."""
-        put = replace(plain_put(actor, keys[0]), if_revision=0)
-        return [*(KeyAccess(AccessAction.GET, key) for key in keys[1:]), put]
-
-    features = Feature.CROSS_PARTITION, Feature.PUT, Feature.SCAN
-    monkeypatch.setattr(transactions, "draw_accesses", with_conditions)
+    features = Feature.CROSS_PARTITION, Feature.COUNTER, Feature.APPEND, Feature.SCAN
+    monkeypatch.setattr(worker, "MixedWorkload", lambda prefix: MixedWorkload(prefix, features))
     assert "refused" in first_failure(monkeypatch, *features)
 
 

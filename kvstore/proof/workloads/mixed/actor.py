@@ -124,6 +124,7 @@ class Actor:
         reads = []
         for key in dict.fromkeys([*keys, *records]):
             self.last_reads[key] = record_read(key, records.get(key))
+            self.shared.seen[key] = self.last_reads[key].value
             reads.append(self.last_reads[key])
         return reads
 

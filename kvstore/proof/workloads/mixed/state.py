@@ -28,6 +28,8 @@ class MixedState:
         """The lock's key, which shares a partition with the keys of the first hash tag."""
         self.fences: Final[deque[Fence]] = deque(maxlen=_FENCES_KEPT)
         """The fences of recent lock holders. Any client may use one, as a stalled holder would."""
+        self.seen: Final[dict[bytes, bytes | None]] = {}
+        """A value that some client has read of each key, which may be long outdated."""
         self.partitions = 1
         self.feature_level = 0
         """A lower bound on the cluster's feature level."""

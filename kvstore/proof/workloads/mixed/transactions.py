@@ -81,7 +81,9 @@ async def run_accesses(actor: Actor, feature: Feature, accesses: list[KeyAccess]
         return
     run = run_with_retries if draw < 0.7 else run_once
     with actor.recording(call):
-        await run(actor, call, partial(_run_attempt, actor, call, accesses, dict(actor.last_reads)))
+        await run(
+            actor, call, partial(_run_attempt, actor, call, accesses, actor.shared.seen.copy())
+        )
 
 
 async def update(actor: Actor) -> None:
@@ -145,7 +147,7 @@ async def _run_attempt(
     actor: Actor,
     call: MixedCall,
     planned: list[KeyAccess],
-    remembered: dict[bytes, KeyAccess],
+    remembered: dict[bytes, bytes | None],
     transaction: AsyncTransaction[bytes],
 ) -> None:
     """Runs the `planned` accesses as one attempt of a transaction.
@@ -165,8 +167,8 @@ async def _run_attempt(
             else:
                 getattr(transaction, access.action.value)(**arguments_of(access))
             continue
-        if key not in written and key in remembered and random.random() < 0.3:
-            read = KeyAccess(AccessAction.GET, key, remembered.pop(key).value)
+        if key not in written and key in remembered and random.random() < 0.15:
+            read = KeyAccess(AccessAction.GET, key, remembered.pop(key))
             transaction.expect(key, read.value)
         elif key not in written and random.random() < 0.25:
             read = record_read(key, (await transaction.get_many_records([key])).get(key))
