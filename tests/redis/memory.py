@@ -265,8 +265,8 @@ class MemoryTransaction:
     def _wait_in_doubt(self, _is_wanted: object) -> None:
         """No commit in memory is ever overdue."""
 
-    async def wait_until_applied(self) -> None:
-        pass
+    def _decide_at(self, _key: bytes, _ordered_writes: int = 0) -> None:
+        """A commit in memory applies all its writes at once."""
 
     def delete(self, key: bytes) -> None:
         self._writes.append((key, None))

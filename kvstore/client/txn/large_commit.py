@@ -1,8 +1,8 @@
 """Two-phase commit of a large transaction, which is prepared in pieces.
 
-Every partition prepares its pieces in order, the primary too. The commit holds only the decision.
-Then every partition applies its pieces in order. Few keys and bytes are in flight at a time, so
-that other callers' writes do not queue up behind them.
+Every partition prepares its pieces in order, the primary too. The commit holds only the decision,
+and any `TxnPart.ordered_writes`. Then every partition applies its pieces in order. Few keys and
+bytes are in flight at a time, so that other callers' writes do not queue up behind them.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from typing import Any, Final
 
 from kvstore.client.dispatch.core import ClientCore
@@ -17,7 +18,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.txn import two_phase
 from kvstore.client.txn.pacing import RequestWindow, TxnDeadline, allowance_s
-from kvstore.client.txn.parts import TxnPart, TxnParts, anchor_of
+from kvstore.client.txn.parts import TxnPart, TxnParts, anchor_of, fits_log_entries, primary_of
 from kvstore.client.txn.pieces import TxnSize, size_of, split
 from kvstore.client.txn.resolve import TxnStatusReads
 from kvstore.client.txn.two_phase import TwoPhaseCommit, not_applied_error, too_slow_error
@@ -65,7 +66,7 @@ class LargeCommit(TwoPhaseCommit):
         prefix_bytes: int,
     ) -> None:
         # Nodes grant a long timeout only to a user who may write the primary's key.
-        primary = max(partition for partition, part in parts.items() if part.keys)
+        primary = primary_of({partition: part for partition, part in parts.items() if part.keys})
         named = {
             partition: TxnPart(
                 anchor=part.key
@@ -74,8 +75,15 @@ class LargeCommit(TwoPhaseCommit):
             )
             for partition, part in parts.items()
         }
+        if parts[primary].ordered_writes:
+            rest, ordered = _without_ordered_writes(parts[primary])
+            if fits_log_entries(named | {primary: ordered}, dispatcher.routing.limits):
+                named[primary], parts = ordered, {**parts, primary: rest}
+                if not (rest.keys or rest.comparisons or rest.ranges):
+                    del parts[primary]
         super().__init__(core, dispatcher, named, deadline.end_s, prefix_bytes)
-        self._primary, self._others = primary, sorted(parts)
+        self._primary = primary
+        self._others = sorted(parts, key=lambda partition: (parts[partition].comes_last, partition))
         self._core = core
         self._whole_parts = parts
         self._deadline = deadline
@@ -241,3 +249,12 @@ class LargeCommit(TwoPhaseCommit):
         await gather_outcomes(map(work, partitions))
         if errors:
             raise errors[0]
+
+
+def _without_ordered_writes(part: TxnPart) -> tuple[TxnPart, TxnPart]:
+    """Returns `part` without its ordered writes, and a part that has only those."""
+    at, kinds, keys, arguments = -part.ordered_writes, part.kinds, part.keys, part.arguments
+    return (
+        replace(part, kinds=kinds[:at], keys=keys[:at], arguments=arguments[:at]),
+        TxnPart(kinds=kinds[at:], keys=keys[at:], arguments=arguments[at:], comes_last=True),
+    )

@@ -46,6 +46,10 @@ class TxnPart:
     """The bytes of the keys and records in each of `ranges`."""
     anchor: bytes = b""
     """A key that identifies the partition, for a part that has only range checks."""
+    comes_last: bool = False
+    """Whether this partition is the primary even if another has a higher number."""
+    ordered_writes: int = 0
+    """How many of the last operations belong into the entry that decides the transaction."""
 
     @property
     def key(self) -> bytes:
@@ -92,10 +96,13 @@ def _anchors(partitions: int) -> dict[PartitionId, bytes]:
 def primary_of(parts: TxnParts) -> PartitionId:
     """Returns the primary partition, which decides whether the transaction commits.
 
-    The primary is the partition with the highest number. So it comes last when partitions
-    are prepared in ascending order, and transactions that follow this order cannot
-    deadlock.
+    The primary is the partition with the highest number, unless a part `comes_last`. The others
+    may prepare in ascending order. Of competing transactions that follow one order, one then gets
+    all its keys.
     """
+    for partition in parts:
+        if parts[partition].comes_last:
+            return partition
     return max(parts)
 
 

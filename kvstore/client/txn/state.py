@@ -124,6 +124,8 @@ class TxnState:
         self._turn = turn
         self.waits_in_doubt: Callable[[], bool] | None = None
         """For `Dispatcher.wait_in_doubt`, on the write that decides the transaction."""
+        self.wanted_primary: tuple[bytes, int] | None = None
+        """The arguments of `AsyncTransaction._decide_at`."""
         self._two_phase: TwoPhaseCommit | None = None
         """The last two-phase commit of the transaction, if any."""
         self.needs_ticket = client._needs_tickets
@@ -483,6 +485,10 @@ class TxnState:
         await in_turns(comparisons, lambda each: part_of(each.key).comparisons.append(each))
         self._ranges.add_to(parts, dispatcher.partitions)
         await in_turns(writes, lambda each: part_of(each[1]).add(*each))
+        if self.wanted_primary is not None:
+            key, ordered_writes = self.wanted_primary
+            if part := parts.get(dispatcher.partition_of(key)):
+                part.comes_last, part.ordered_writes = True, ordered_writes
         return parts
 
     async def _size_if_large(self, parts: TxnParts) -> TxnSize | None:

@@ -248,6 +248,15 @@ class AsyncTransaction(TransactionWrites[V]):
         `is_wanted` returns True. The Redis gateway needs this for blocking pops."""
         self._state.waits_in_doubt = is_wanted
 
+    def _decide_at(self, key: bytes, ordered_writes: int = 0) -> None:
+        """Makes the partition of `key` the primary, if the transaction uses that partition.
+
+        Watches then deliver the last `ordered_writes` writes in the order of the commits, provided
+        that they fit one log entry. Their keys must be in that partition, and have no other use in
+        the transaction. The Redis gateway needs this for messages.
+        """
+        self._state.wanted_primary = self._client._prefix + key, ordered_writes
+
     async def wait_until_applied(self) -> None:
         """After the commit, waits until all partitions have applied it, or until the timeout.
 

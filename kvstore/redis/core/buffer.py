@@ -280,8 +280,6 @@ class TransactionBuffer:
                     kv_txn._wait_in_doubt(waits_in_doubt)
                 await kv_txn.commit(in_order=in_order)
                 self.pages.ahead.note_commit(kv_txn)
-                if self.messages:  # otherwise the connection's next message could overtake them
-                    await kv_txn.wait_until_applied()
         except KVStoreError as problem:
             if problem.outcome is Outcome.UNKNOWN:
                 self._tell_sweeper()
@@ -334,6 +332,7 @@ class TransactionBuffer:
                 await asyncio.sleep(0)
         for key, message in self.messages:
             kv_txn.put(key, message, ttl=MESSAGE_TTL_S)
+        kv_txn._decide_at(self.store.channels_key, len(self.messages))
         return kv_txn
 
     async def _flush_pages(self, kv_txn: AsyncTransaction[bytes]) -> None:

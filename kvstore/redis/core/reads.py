@@ -196,6 +196,7 @@ class TransactionReads:
         await self.fetch_records([key for key in used if self.values[key] is not None])
         kv_txn = await self.begin()
         await self.add_to(kv_txn)
+        kv_txn._decide_at(self._store.channels_key)
         await kv_txn.commit(in_order=in_order)
 
     async def find_changed_key(self) -> bytes | None:

@@ -37,6 +37,9 @@ class UserStore:
     ) -> None:
         self.client = client
         self.layout = layout
+        self.channels_key = layout.channel(b"")
+        """A key in the partition of the channels. That partition decides the transactions that use
+        it, so subscribers get messages in the order of the commits."""
         self.value_bytes_max = value_bytes_max
         """The last known limit. It may have risen since, so only `check_size` refuses values."""
         self.count_subscribers = count_subscribers

@@ -18,6 +18,7 @@ from kvstore.redis.core.transaction import CommandBlocked, RedisTransaction
 from kvstore.redis.server.blocking import BlockedCommand, BlockedCommands, JobBlocked, PopInDoubt
 from kvstore.redis.server.failures import commit_in_doubt
 from kvstore.redis.server.job import (
+    SEEN_TO_CHANGE,
     CommandJob,
     JobReplies,
     JobResult,
@@ -180,12 +181,27 @@ class Attempt:
         self._waiters.note_commit(self.buffer.writes)
         self.buffer.store.note_writes(self.buffer.writes)
         for job, result in zip(self.batch.jobs, self.results, strict=True):
+            if job.work.watching:
+                self._note_created(job.work.watching, job.touched)
             if isinstance(result, JobBlocked) and not (
                 result.waiter in self.served or job.result.cancelled()
             ):
                 self._waiters.add(result.waiter)
         for waiter, replies in self.served.items():
+            if waiter.work.watching:
+                self._note_created(waiter.work.watching, waiter.all_keys)
             waiter.settle(replies)
+
+    def _note_created(self, watched: dict[bytes, int], keys: Iterable[bytes]) -> None:
+        """Marks the `keys` that were absent at WATCH, and that the attempt has found or written.
+
+        An absent key has no revision, so EXEC would miss the change if the key were deleted again.
+        """
+        reads, writes = self.buffer.reads, self.buffer.writes
+        for key in keys:
+            is_found = key in reads.used and reads.values[key] is not None
+            if watched.get(key) == 0 and (is_found or key in writes):
+                watched[key] = SEEN_TO_CHANGE
 
     def settle_failed(self, unknown_outcome: Exception | None) -> None:
         """Lets the blocked commands wait again, except those that may have popped an element."""
@@ -200,7 +216,8 @@ class Attempt:
         if job.woken_key is not None:
             await self._serve(job, [job.woken_key])
         elif self._waiters and not job.is_read_only and not job.needs_snapshot:
-            await self._serve(job, job.keys)  # before a watch reports another gateway's write
+            # Another gateway may have written them, although no watch has reported that yet.
+            await self._serve(job, sorted(job.keys))
         savepoint = buffer.savepoint()
         try:
             self.results.append(await self._run_commands(job, savepoint))

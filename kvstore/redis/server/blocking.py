@@ -43,7 +43,7 @@ class BlockedCommand:
             self.call = CommandCall(self.call.command, blocked.arguments)
         self.result: asyncio.Future[JobResult] = asyncio.get_running_loop().create_future()
         self.keys = dict.fromkeys(blocked.keys)
-        self.all_keys = dict.fromkeys(job.keys) | self.keys
+        self.all_keys = dict.fromkeys(sorted(job.keys)) | self.keys
         """The keys that the command waits for, and its destination."""
         self.timeout_s = blocked.timeout_s
         self.wakes_on_delete = blocked.wakes_on_delete

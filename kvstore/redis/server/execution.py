@@ -61,6 +61,7 @@ async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list
         session.database,
         session.protocol,
         is_pipeline=True,
+        watching=session.watched,
         is_abandoned=session.has_given_up,
     )
     result = await session.run_job(work)
@@ -123,7 +124,8 @@ async def run_command(session: RedisSession, call: CommandCall) -> Reply:
         user = session.user
         if is_direct(call, user.store.notified[session.database]):
             key = user.store.key(session.database, call.arguments[0])
-            if name == "GET" or not user.scheduler.is_busy(key):
+            was_absent = key in session.watched and not session.watched[key]  # at WATCH
+            if not was_absent and (name == "GET" or not user.scheduler.is_busy(key)):
                 return await run_direct(user.store, key, call)
         return await _run_in_transaction(session, call)
     except Exception as problem:
@@ -150,6 +152,7 @@ async def _run_in_transaction(session: RedisSession, call: CommandCall) -> Reply
         session.database,
         session.protocol,
         may_block=True,
+        watching=session.watched,
         is_abandoned=session.has_given_up,
     )
     if ends is not None and ends.still_hold(is_pipelined=session.is_pipelining):

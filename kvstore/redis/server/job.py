@@ -18,6 +18,8 @@ from kvstore.redis.tree.ahead import PagesAhead
 _SNAPSHOT_KEYS_MIN: Final = 4096
 """A job that only reads this many keys uses a snapshot at once."""
 _SNAPSHOT_AFTER_CONFLICTS: Final = 2
+SEEN_TO_CHANGE: Final = -1
+"""Replaces the revision of a watched key, so that EXEC fails whatever becomes of the key."""
 _NONE: Final[Mapping[bytes, int]] = MappingProxyType({})
 
 
@@ -41,6 +43,8 @@ class JobRequest(NamedTuple):
     is_abandoned: Callable[[], bool] = _never
     """Whether the client has left, so that no further attempt may run the commands."""
     is_multi: bool = False
+    watching: dict[bytes, int] | None = None
+    """Between WATCH and EXEC, the connection's `watched`, which the commands may update."""
 
 
 class JobReplies(NamedTuple):

@@ -501,7 +501,8 @@ async def _error_of(work: Coroutine[Any, Any, None]) -> Exception | None:
 async def _classify_failure(problem: Exception, buffer: TransactionBuffer) -> Exception:
     """Returns the error for an attempt that has failed with `problem`, and applied nothing.
 
-    That is TransactionConflict if inconsistent reads may have caused the problem.
+    That is TransactionConflict if inconsistent reads may have caused the problem. If the reads
+    cannot be checked, `problem` proves nothing, and the error of that check is returned.
     """
     if is_outcome_unknown(problem):  # from a write outside the transaction, such as saving a cursor
         return Unavailable(f"the command was interrupted: {problem}")
@@ -509,9 +510,10 @@ async def _classify_failure(problem: Exception, buffer: TransactionBuffer) -> Ex
         return problem
     if isinstance(problem, BudgetExceeded) and not buffer.reads.has_predictions:
         return problem  # a command this large would meet a change in every attempt
-    key = None
-    with suppress(KVStoreError):
+    try:
         key = await buffer.reads.find_changed_key()
+    except KVStoreError as failure:
+        return problem if isinstance(problem, TransactionConflict) else failure
     if key is None and isinstance(problem, StalePage) and buffer.reads.has_predictions:
         # A predicted root has no revision, so it may have changed and changed back.
         return TransactionConflict("a collection has changed since it was read")

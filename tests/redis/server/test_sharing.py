@@ -143,16 +143,6 @@ async def test_transactions_that_publish_on_one_channel_share_a_commit(
     assert kv.commits <= 2
 
 
-async def test_a_transaction_that_publishes_replies_when_its_messages_are_applied(
-    peer: Peer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(MemoryTransaction, "wait_until_applied", lambda _txn: asyncio.sleep(1))
-    await peer.pipeline("MULTI", "SET a 1", "SET b 1", "EXEC")
-    assert now_s() < 1
-    await peer.pipeline("MULTI", "SET a 1", "PUBLISH news text", "EXEC")
-    assert now_s() > 1
-
-
 # --- blocked clients
 
 

@@ -99,6 +99,47 @@ async def test_watching_a_key_again_does_not_forget_its_change(
     assert (await peer.pipeline("WATCH a b", "MULTI", "INCR b", "EXEC"))[-1] is None
 
 
+@pytest.mark.parametrize(
+    ("foreign", "own"),
+    [
+        ("ZADD a 1 job", "ZRANGE a 0 0"),
+        ("ZADD a 1 job", "GET a"),
+        ("SET a 1", "GET a"),
+        ("SET a 1", "GET b, EXISTS a"),
+        ("SET a 1", "DEL a"),
+        ("PING", "SET a 1"),
+        ("PING", "INCR a, DEL a"),
+    ],
+)
+async def test_exec_fails_if_a_watched_key_was_seen_before_it_became_absent_again(
+    peer: Peer, other_gateway: RedisGateway, foreign: str, own: str
+) -> None:
+    other = Peer(other_gateway)
+    await peer("WATCH a")
+    await other(foreign)
+    await peer.pipeline(*own.split(", "))
+    await other("DEL a")
+    assert (await peer.pipeline("MULTI", "INCR b", "EXEC"))[-1] is None
+
+
+async def test_exec_fails_after_a_blocked_pop_from_the_watched_key(
+    peer: Peer, other_gateway: RedisGateway
+) -> None:
+    await peer("WATCH a")
+    peer.send("BLPOP a 0")
+    assert await peer.received() == []
+    await Peer(other_gateway)("RPUSH a job")
+    assert await peer.reply() == [b"a", b"job"]
+    assert (await peer.pipeline("MULTI", "INCR b", "EXEC"))[-1] is None
+
+
+async def test_commands_that_leave_a_watched_key_absent_do_not_fail_exec(peer: Peer) -> None:
+    await peer("WATCH a")
+    for command in "GET a", "DEL a", "LPOP a", "SET a 1 XX", "SUNIONSTORE a c", "EXPIRE a 0":
+        await peer(command)
+    assert (await peer.pipeline("MULTI", "INCR b", "EXEC"))[-1] == [1]
+
+
 async def test_of_watchers_that_share_a_transaction_only_the_first_wins(
     gateway: RedisGateway,
 ) -> None:

@@ -74,7 +74,8 @@ async def _exec(session: RedisSession, _arguments: list[bytes]) -> Reply:
     "WATCH",
     -2,
     keys=ALL_KEYS,
-    difference="Does not notice an absent key that is created and deleted again before EXEC.",
+    difference="Does not notice an absent key that is created and deleted again before EXEC, "
+    "unless the connection reads or writes the key while it exists.",
 )
 async def _watch(session: RedisSession, names: list[bytes]) -> Reply:
     if session.queued is not None:
