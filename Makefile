@@ -51,7 +51,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -151,6 +151,12 @@ chaos-proxies: $(READY_DEV) ## Inject faults under clients in Python, Node.js an
 chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (15 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
 		tests/redis/streams tests/redis/libraries -m chaos -s
+
+chaos-gateways: $(READY_DEV) ## Simulate two Redis gateways under faults, in the 200 seeds that CI samples (5 minutes)
+	$(PYTEST) --numprocesses $(JOBS) tests/simulation/gateways -m chaos
+
+chaos-races: $(READY_DEV) ## Search for orders of messages that break the invariants of transactions, snapshots, TTLs and fences (15 minutes)
+	$(PYTEST) --numprocesses $(JOBS) tests/simulation/races -m chaos
 
 chaos-operator: $(READY_DEV) ## Simulate an operator who stops nodes, edits flags and boots old machines, in 200 seeds (15 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/careless tests/simulation/survival -m chaos

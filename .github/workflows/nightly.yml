@@ -23,6 +23,8 @@ jobs:
           - chaos-operator
           - chaos-proxies
           - chaos-redis
+          - chaos-gateways
+          - chaos-races
           - chaos-docker
           - chaos-compose
           - chaos-zones

@@ -1,0 +1,22 @@
+"""The guarantees of docs/use/redis.md hold for random commands through two gateways.
+
+`make chaos-gateways` runs all seeds. To replay a failure, run its test with `-m ''`.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.simulation.gateways.rounds import run_seed
+
+SEEDS_IN_CI = 16
+SEEDS = [pytest.param(n, marks=[pytest.mark.chaos] * (n >= SEEDS_IN_CI)) for n in range(200)]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_replies_and_messages_have_one_serial_order(seed):
+    assert len(run_seed(seed)) > 50
+
+
+def test_a_seed_replays():
+    assert run_seed(3) == run_seed(3)
