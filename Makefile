@@ -152,7 +152,7 @@ chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts,
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
 		tests/redis/streams tests/redis/libraries -m chaos -s
 
-chaos-gateways: $(READY_DEV) ## Simulate two Redis gateways under faults, in the 200 seeds that CI samples (5 minutes)
+chaos-gateways: $(READY_DEV) ## Simulate two Redis gateways under faults, in 200 seeds (5 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/gateways -m chaos
 
 chaos-races: $(READY_DEV) ## Search for orders of messages that break the invariants of transactions, snapshots, TTLs and fences (15 minutes)
