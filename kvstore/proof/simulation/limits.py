@@ -19,6 +19,7 @@ from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot
 from kvstore.control import intent_resolver as open_transactions
 from kvstore.node.settings import memory
+from kvstore.proof.workloads.mixed import batches
 from kvstore.replica.reads import read_gate
 from kvstore.replica.watch import feed, feeds, recent_changes
 from kvstore.service.admin import admin_service
@@ -108,3 +109,13 @@ def delayed_intent_resolution(random: Random) -> Iterator[None]:
         yield
     finally:
         vars(two_phase).update(before)
+
+
+@contextmanager
+def impatient_range_deletes() -> Iterator[None]:
+    """Gives some range deletes so little time that they meet requests of unknown outcome."""
+    before, batches.PAGE_TIMEOUTS_S = batches.PAGE_TIMEOUTS_S, (None, 0.02, 0.1)
+    try:
+        yield
+    finally:
+        batches.PAGE_TIMEOUTS_S = before

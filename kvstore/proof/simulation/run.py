@@ -43,6 +43,7 @@ from kvstore.proof.simulation.faults.snapshot_cuts import SnapshotInterrupter
 from kvstore.proof.simulation.lasting import LastingPhase
 from kvstore.proof.simulation.limits import (
     delayed_intent_resolution,
+    impatient_range_deletes,
     lowered_limits,
     same_build_name,
 )
@@ -367,6 +368,7 @@ def _lower_limits(run: SimulationRun, profile: FaultProfile) -> ExitStack:
             lowered_limits(random, is_busy=True, has_slow_reads=run.config.slow_reads is not None)
         )
         stack.enter_context(delayed_intent_resolution(random))
+        stack.enter_context(impatient_range_deletes())
     return stack
 
 

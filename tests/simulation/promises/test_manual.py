@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvstore import Fenced, Stale, Unavailable
+from kvstore import Fenced, ScanExpired, Stale
 from kvstore.codec.command import OperationKind
 from kvstore.proof.workloads.mixed.grpc_caller import GrpcCaller
 from tests.simulation.stage import a_stage, key_in
@@ -135,5 +135,5 @@ def test_each_page_of_a_consistent_grpc_scan_but_the_last_can_be_requested_again
     assert page(cursor=first.next_cursor).records == second.records
     assert not page(cursor=second.next_cursor).next_cursor
     stage.wait(0.1)
-    with pytest.raises(Unavailable, match="ABORTED"):
+    with pytest.raises(ScanExpired, match="ABORTED"):
         page(cursor=second.next_cursor)

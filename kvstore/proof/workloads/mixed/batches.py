@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from kvstore.codec.change import Fence
 from kvstore.errors import BatchFailed, KVStoreError
 from kvstore.proof.judge.call import AccessAction, AtomicScope, Feature, KeyAccess, MixedCall
 from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.writes import draw_fence, draw_write, plain_put
 
-_PAGE_TIMEOUTS_S: Final = (None, 0.02, 0.1)
-"""A short timeout makes a range delete wait for requests whose outcome is unknown."""
+PAGE_TIMEOUTS_S: tuple[float | None, ...] = (None,)
+"""The timeouts of range deletes. The simulator adds short ones, which fail without any fault."""
 
 
 async def write_batch(actor: Actor) -> None:
@@ -45,7 +43,10 @@ async def _delete_many(actor: Actor, fence: Fence | None) -> None:
     keys = actor.draw_keys(3)
     call = actor.with_fence(_deletes_of(keys), fence)
     with actor.recording(call):
-        call.count = await actor.client.delete_many(keys, fence=fence)
+        try:
+            call.count = await actor.client.delete_many(keys, fence=fence)
+        except BatchFailed as problem:
+            raise next(x for x in problem.failed.values() if x.outcome is problem.outcome) from None
 
 
 async def _delete_range(actor: Actor, fence: Fence | None) -> None:
@@ -53,7 +54,7 @@ async def _delete_range(actor: Actor, fence: Fence | None) -> None:
     keys = actor.shared.keys[first : first + actor.random.randint(1, 4)]
     call, timeout_s = (
         actor.with_fence(_deletes_of(keys), fence),
-        actor.random.choice(_PAGE_TIMEOUTS_S),
+        actor.random.choice(PAGE_TIMEOUTS_S),
     )
     with actor.recording(call):
         call.count = await actor.client.delete_range(

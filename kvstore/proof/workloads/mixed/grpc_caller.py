@@ -17,6 +17,8 @@ from kvstore.errors import (
     NotANumber,
     Outcome,
     OutcomeUnknown,
+    ReadOnly,
+    ScanExpired,
     Unavailable,
 )
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
@@ -31,6 +33,10 @@ _RESULTS: Final = {
     AccessAction.INCREMENT: "number",
     AccessAction.APPEND: "length",
     AccessAction.TOUCH: "touched",
+}
+_ERRORS: Final[dict[Code, type[KVStoreError]]] = {
+    Code.INVALID_ARGUMENT: InvalidArgument,
+    Code.ABORTED: ScanExpired,
 }
 _RELATIONS: Final = {"==": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER"}
 
@@ -143,4 +149,6 @@ def _error_of(failure: CallFailed) -> KVStoreError:
             return Fenced(message, int(trailers[NUMBER_KEY]))
         case "not-a-number":
             return NotANumber(message)
-    return (InvalidArgument if failure.code is Code.INVALID_ARGUMENT else Unavailable)(message)
+        case "read-only":
+            return ReadOnly(message)
+    return _ERRORS.get(failure.code, Unavailable)(message)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -61,12 +60,14 @@ async def _write_once(actor: Actor, caller: GrpcCaller) -> list[bytes]:
     key = actor.shared.id_key(actor.key)
     then = [append, KeyAccess(AccessAction.PUT, key, b"", ttl_s=_ID_TTL_S)]
     with actor.recording(MixedCall((Feature.TRANSACTION,), [append])):
-        responses = []
+        responses, errors = [], []
         for _ in range(_ATTEMPTS_MAX):
-            with suppress(KVStoreError):
+            try:
                 responses.append(await caller.transaction([Compare.absent(key)], then, []))
+            except KVStoreError as problem:
+                errors.append(problem)
         if not responses:
-            raise OutcomeUnknown("no node has answered")
+            raise max(errors, key=lambda each: isinstance(each, OutcomeUnknown))
         for each in filter(None, responses):
             writes.record_result(append, each.results[0])
     return [actor.key]
