@@ -6,11 +6,12 @@ fault. A third gateway, which is never killed, records all messages and reads th
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 from random import Random
 from unittest.mock import patch
 
-from kvstore.client.txn import pieces
+from kvstore.client.txn import pieces, two_phase
 from kvstore.codec.routing import partition_for
 from kvstore.proof.judge.finding import Violation
 from kvstore.redis.tree.layout import PAGES
@@ -22,6 +23,7 @@ from tests.simulation.races.serial_order import Step, check_serial_order, sees
 
 TIMEOUT_S = 1.0
 CLIENTS_PER_GATEWAY = 3
+_LATE_RESOLVES = {"_BATCH_RESOLVES_ABOVE": 0, "_RESOLVE_EVERY_S": 0.05}
 _FINAL_READS = ("GET a", "LRANGE a 0 -1", "HVALS a", "SUNION a", "ZRANGE a 0 -1", "PTTL a")
 
 
@@ -29,11 +31,12 @@ def run_seed(seed):
     """Returns the history of all rounds as text, or raises Violation."""
     random, history = Random(seed), []
     partitions, has_events = random.choice((2, 5, 16, 16)), random.random() < 0.5
-    distances_s = 0.0, random.choice((0.001, 0.005, 0.02))
+    distances_s = 0.0, random.choice((0.001, 0.004, 0.012))
     prefix = random.choice((b"{jobs}/", *[b"redis/"] * 7))
     piece_keys = random.choice((1, *[pieces.PIECE_KEYS] * 2))  # 1 makes most commits large
     with (
         patch.object(pieces, "PIECE_KEYS", piece_keys),
+        patch.multiple(two_phase, **_LATE_RESOLVES) if random.random() < 0.5 else nullcontext(),
         a_stage_for_gateways(seed, partitions) as stage,
     ):
         start = partial(Gateway, stage, timeout_s=TIMEOUT_S, prefix=prefix)
@@ -84,10 +87,10 @@ class Round:
             for each in clients
         }
         for _ in range(2):
-            stage.wait(random.uniform(0.05, 0.25))
+            stage.wait(random.uniform(0.05, 0.2))
             self._subscribe(random.choice(self._gateways))
         (victim,) = random.choices(self._gateways, (1, 3))
-        for _ in fault(stage, victim, self._await_request(victim)):
+        for _ in fault(stage, victim, self._delay_a_request(victim)):
             stage.wait(0.2)
             is_over = True
             if fault is not no_fault:
@@ -121,23 +124,24 @@ class Round:
             self._stage.wait(0.01)
         return workers
 
-    def _await_request(self, gateway):
-        """Runs until `gateway` has sent a request for a key or a page, and returns its node."""
-        sent, deadline_s = gateway.program.sent, self._cluster.now_s + 0.3
-        key = self._workload.prefix.encode()
-        has_pages = any(PAGES + b"{" in request.SerializeToString() for _, request in sent[-50:])
-        wants_page, first = has_pages and self._random.random() < 0.7, len(sent)
+    def _delay_a_request(self, gateway):
+        """Holds a request of `gateway` while its keys change, sends it, and returns its node.
 
-        def is_wanted(data):
+        That is the read of a page if the round is about pages, and otherwise any request for a key.
+        """
+        program, deadline_s = gateway.program, self._cluster.now_s + 0.5
+        key, wants_page = self._workload.prefix.encode(), self._workload.theme == "pages"
+
+        def is_wanted(_node, request):
+            data = request.SerializeToString()
             return PAGES + b"{" in data and key not in data if wants_page else key in data
 
-        self._stage.until(
-            lambda: (
-                self._cluster.now_s > deadline_s
-                or (len(sent) > first and is_wanted(sent[-1][1].SerializeToString()))
-            )
-        )
-        return self._cluster.machines[sent[-1][0]]
+        program.holds = is_wanted
+        self._stage.until(lambda: program.held or self._cluster.now_s > deadline_s)
+        self._stage.wait(0.1)
+        program.release()
+        self._stage.wait(1e-6)
+        return self._cluster.machines[program.sent[-1][0]]
 
     def _finish(self, workers, recorder):
         """Gives the workers their jobs, reads all keys, and waits for the last messages."""

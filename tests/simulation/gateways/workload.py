@@ -20,7 +20,7 @@ THEMES = {
     " INCR a; PEXPIRE a t; PERSIST a; DEL a; RENAME a b",
     "queues": "LRANGE a 0 -1; RPUSH a e; RPUSH a e; LPOP a; BLPOP a s; BLPOP a s;"
     " LMOVE a b LEFT RIGHT; BLMOVE a b LEFT RIGHT s",
-    "pages": "LRANGE a 0 -1; LRANGE a 0 -1; RPUSH a p p p; LSET a 0 p; LSET a 0 p; LPOP a",
+    "pages": "LRANGE a 0 -1; LRANGE a 0 -1; RPUSH a p p p; RPUSH a p p p; LSET a 0 p; LPOP a",
     "moves": "LRANGE a 0 -1; RPUSH a p p p; RPUSH a p p p; LMOVE a b LEFT RIGHT; RENAME a b;"
     " DEL a; PEXPIRE a t; SET a n",
     "jobs": "ZRANGE a 0 -1; ZADD a 0 e; ZADD a 0 e; ZPOPMIN a; BZPOPMIN a s; DEL a",
@@ -38,7 +38,7 @@ class Workload:
     """Draws the commands of one round, whose keys and channels begin with `prefix`."""
 
     def __init__(self, random, prefix, theme, keys):
-        self.random, self.prefix = random, prefix
+        self.random, self.prefix, self.theme = random, prefix, theme
         self.templates = [*THEMES[theme].split(";"), "PUBLISH c n"]
         self.keys = keys
         self.numbers = count(1)
