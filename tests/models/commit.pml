@@ -6,7 +6,8 @@
    once (sessions.pml), a prepare makes up to PREPARES intents, and all else repeats without limit.
 
    Statuses are read linearizably, and a deposed leader commits nothing, so each step here acts on
-   the latest state. An abort that a lease postpones is an abort that comes later. */
+   the latest state. An abort that a lease postpones is an abort that comes later. A commit that
+   TxnState._commit_parts repeats is a new transaction, which is safe if a refused one never commits. */
 #include "common.h"
 
 mtype = {

@@ -109,9 +109,11 @@ init {
   :: !(reads & ~only(target)) || planted(rejection_ignores_the_reads) -> outcome(nothing_to_confirm)
   :: else ->
     if
-    :: !has_absent_key || planted(rejection_trusts_absent_keys) ->
-      unchecked = reads; !unchecked -> outcome(confirmed_by_a_reread)
-    :: has_absent_key && condition == FENCE -> commit_reads(true); outcome(fence_confirmed)
+    :: !has_absent_key -> unchecked = reads; !unchecked -> outcome(confirmed_by_a_reread)
+    :: has_absent_key && (condition == FENCE || planted(rejection_trusts_absent_keys)) ->
+      /* TxnState.confirm_reads, by rereads or a commit: all reads hold at some later moment (T6). */
+      is_unchanged(0) && is_unchanged(1) && is_unchanged(PRIMARY - 1) && is_unchanged(PRIMARY) ->
+      outcome(fence_confirmed)
     :: has_absent_key && condition != FENCE ->
       atomic { read(target, record); fails_at(record) };  /* explain_rejection */
       commit_reads((fails && (record || !revision[target]))); outcome(confirmed_by_a_commit)
