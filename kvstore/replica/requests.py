@@ -162,6 +162,8 @@ class IntentChecks:
     """The log index of each intent whose transaction was found uncommitted, by transaction id."""
     pending: int = 0
     """The number of transaction status checks still pending."""
+    outline: list[object] | None = None
+    """For a read of TTLs, what its keys and their intents were at `index`."""
 
 
 class ReadRequest(Request):

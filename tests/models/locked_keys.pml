@@ -1,8 +1,8 @@
 /* Does a read of locked keys return what was true during the call? Invariants T5, T6 and X2.
 
-   One get, scan or reread of two keys in one partition. Beside it run TXNS transactions, whose
-   primary is another partition, and WRITES plain writes. The partition's clock advances TICKS
-   times, and expired keys are removed at any later time, or never.
+   One get, scan or reread of two keys in one partition. Beside it run TXNS transactions, which
+   each lock one key and have another primary, and WRITES plain writes. The partition's clock
+   advances TICKS times, and expired keys are removed at any later time, or never.
 
    The reader's leader may fall behind or be deposed whenever it waits for a status. After a
    leadership check, it reads the latest state: to read that state later would only lengthen the
@@ -35,6 +35,7 @@ byte new_value[TXNS], committed, txns, writes, versions[2];
 mtype kind;                   /* 0 until the read arrives */
 bool is_atomic, has_checks;
 byte version, earlier;        /* IntentChecks.index, and the intents up to that index */
+byte outline[2];              /* IntentChecks.outline, together with `earlier` */
 byte uncommitted;             /* IntentChecks.uncommitted */
 byte asked, pending;          /* the transactions of this round of status checks */
 byte shared_undecided;        /* responses to status checks of earlier reads */
@@ -85,7 +86,7 @@ inline prepare(k, mode) {
     txns < TXNS && fits(k, mode) && (txns || k == 0) &&  /* the keys are symmetric */
     !(latest.intents & (mode == SHARE -> writers[k] : lockers[k])) ->
     printf("transaction %d prepares: %e key %d\n", txns, mode, k);
-    when(!visible(latest, k) && !planted(range_revives_expired_keys), store(k, 0, 0));
+    when(!visible(latest, k) && !(mode == SHARE && planted(range_revives_expired_keys)), store(k, 0, 0));
     add(latest.intents, txns); add(lockers[k], txns);
     when(mode != SHARE, add(writers[k], txns));
     when(mode == PUT, versions[k]++; new_value[txns] = versions[k]);
@@ -163,7 +164,8 @@ inline defer_if_blocked() {
          has_checks = false; outcome(status_checks_begin_again));
     if
     :: !has_checks ->
-      has_checks = true; earlier = blocking; uncommitted = 0; version = current_version
+      has_checks = true; earlier = blocking; uncommitted = 0; version = current_version;
+      when(kind == REREAD, outline[0] = applied.value[0]; outline[1] = applied.value[1])
     :: else
     fi;
     asked = blocking & earlier & ~uncommitted
@@ -180,7 +182,11 @@ inline serve() {
   defer_if_blocked();
   if  /* IntentReads.defer_if_torn */
   :: !asked && kind == REREAD && has_checks && needs_one_moment && !planted(reread_of_absent_key_is_torn) ->
-    is_atomic = true; defer_if_blocked()
+    if
+    :: first == outline[0] && second == outline[1] && blocking == earlier ->
+      when(version != current_version, outcome(reread_ignores_another_entry))
+    :: else -> is_atomic = true; defer_if_blocked()
+    fi
   :: else
   fi;
   pending = asked;

@@ -195,9 +195,9 @@ def test_a_large_reader_of_one_partition_needs_no_other_partition(stage: Stage) 
     assert {kind for _, each in reader.sent for kind in each.kinds} == {pb.SECTION_KIND_LIFETIMES}
 
 
-@pytest.mark.parametrize(("present", "checks"), [([FIRST, BESIDE_FIRST], 1), ([FIRST], 2)])
-def test_a_write_to_another_key_makes_only_a_reread_of_an_absent_key_begin_again(
-    stage: Stage, undecided: list[object], present: list[str], checks: int
+@pytest.mark.parametrize("present", [[FIRST, BESIDE_FIRST], [FIRST]])
+def test_a_write_to_another_key_does_not_make_a_reread_begin_again(
+    stage: Stage, undecided: list[object], present: list[str]
 ) -> None:
     reader, writer, other = stage.program(), stage.program(), stage.program()
     other.run(other.kv.put_many(dict.fromkeys(present, "old")))
@@ -208,4 +208,4 @@ def test_a_write_to_another_key_makes_only_a_reread_of_an_absent_key_begin_again
     stage.until(lambda: undecided)
     other.run(other.kv.put(key_in(0, "unrelated/"), ""))
     stage.result(confirming)
-    assert len(undecided) == checks
+    assert len(undecided) == 1

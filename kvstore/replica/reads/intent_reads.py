@@ -13,8 +13,11 @@ that piece, earlier checks no longer count, so no response has only some of the 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 from kvstore.cluster.ids import GroupId, Index
+from kvstore.codec.record import HEADER_BYTES
+from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
 from kvstore.replica.reads.write_pauses import WritePauses
 from kvstore.replica.replica import Replica
@@ -71,6 +74,9 @@ class IntentReads:
             checks = None
         if checks is None:
             checks = request.intent_checks = IntentChecks(state.applied_index)
+            if request.wants_ttls and len(request.keys) <= state.keys_per_read:
+                with suppress(ResourceExhausted):
+                    checks.outline = _outline(state.get_many(request.keys), blocking)
         unknown = [
             intent
             for intent in blocking
@@ -90,14 +96,17 @@ class IntentReads:
         request: ReadRequest,
         records: Sequence[bytes | None],
     ) -> bool:
-        """Treats a transaction's reread as a scan if one of its `records` is absent.
+        """Defers a transaction's reread, as a scan, unless its `records` show one point in time.
 
-        The reread must then show one point in time, because the client can confirm only keys that
-        have a revision. Returns whether the request was deferred.
+        That is necessary only if a key is absent, because the client confirms the other keys by
+        their revisions. If the keys and their intents are as they were when the status checks
+        began, they show that moment. Returns whether the request was deferred.
 
         Enforces invariant T6 of docs/internals/protocols.md.
         """
         if request.intent_checks is None or len(records) < 2 or None not in records:
+            return False
+        if request.intent_checks.outline == _outline(records, blocking_intents(state, request)):
             return False
         request.is_atomic = True
         return self.defer_if_blocked(replica, state, request)
@@ -169,3 +178,9 @@ def blocking_intents(state: PartitionState, request: ReadRequest) -> list[Intent
         if min_index is None
         else [intent for intent in blocking if intent.index <= min_index]
     )
+
+
+def _outline(records: Sequence[bytes | None], intents: Sequence[Intent]) -> list[object]:
+    """Returns a value that differs whenever one of `records` or `intents` does."""
+    headers = [record and record[:HEADER_BYTES] for record in records]
+    return [headers, [(intent.step.id, intent.index) for intent in intents]]
