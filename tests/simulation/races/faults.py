@@ -13,10 +13,9 @@ def late_message(_episode, message, until_s):
 
 
 def stalled_caller(episode, message, until_s):
-    """Holds all calls of a client, or those that a node makes to other nodes."""
-    caller = message.target if message.is_response else message.source
-    message.not_before_s = episode.stalled_until_s[caller] = until_s
-    yield f"the calls of {caller} are held"
+    """Holds all requests of a client or node, or all responses to it, including retries."""
+    message.not_before_s = episode.stalled_until_s[message.direction] = until_s
+    yield f"{message.direction} are held"
 
 
 def broken_connection(_episode, message, _until_s):

@@ -44,6 +44,10 @@ class Message(Event):
     is_response: bool
     connection: SimulatedConnection
 
+    @property
+    def direction(self):
+        return f"responses to {self.target}" if self.is_response else f"requests of {self.source}"
+
     def __str__(self):
         what = f"response to {self.subject}" if self.is_response else self.subject
         return f"    {self.source} -> {self.target}: {what} (#{self.number})"
@@ -108,7 +112,10 @@ class Scheduler:
             # A delay would only equal a later start or end, and give the judge more serial orders.
             self._starting.discard(source)
             return AT_ONCE
-        if self._random.random() > (0.85 if is_response or self._is_slow.get(source) else 0.1):
+        share = 0.85 if is_response or self._is_slow.get(source) else 0.1
+        if "Snapshot" in subject:  # a step waits for all responses, so only its requests can race
+            share = 0.0 if is_response else 0.4
+        if self._random.random() >= share:
             return _SOON
         if is_response:
             return _STALE_RESPONSE

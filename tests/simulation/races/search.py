@@ -62,7 +62,7 @@ def search(seed, first, *others, episodes, **options):
     race = Race(first, others, **options)
     random, lines, subjects, results = Random(seed), [], Counter(), Counter()
     with _a_fast_stage(seed, race.replicas) as stage:
-        timeouts_s = (0.3, 5, 5) if race.faults else (5,)
+        timeouts_s = (0.3, 0.3, 5) if race.faults else (5,)
         programs = [
             stage.program(timeout_s=timeouts_s[n % len(timeouts_s)]) for n in range(CLIENTS)
         ]
@@ -173,8 +173,7 @@ class Episode:
 
     def _on_message(self, message):
         """May begin a fault, at a rare kind of message about as often as at a frequent one."""
-        caller = message.target if message.is_response else message.source
-        message.not_before_s = self.stalled_until_s.get(caller, 0.0)
+        message.not_before_s = self.stalled_until_s.get(message.direction, 0.0)
         kind = message.subject.split()[0], message.is_response
         self._subjects[kind] += 1
         share = min(0.3, 0.25 * (self._number + 1) / self._subjects[kind])

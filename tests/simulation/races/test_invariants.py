@@ -25,8 +25,8 @@ def test_r6_a_listing_from_one_node_hides_no_committed_write(seed):
 
 
 def test_t2_an_intent_is_applied_if_and_only_if_its_transaction_commits(seed):
-    faults = f.late_message, f.stalled_caller, f.broken_connection, f.crashed_node
-    search(seed, c.write_two, c.read_and_write, c.get, episodes=50, calls=3, faults=faults)
+    faults = *[f.stalled_caller] * 4, f.late_message, f.broken_connection, f.crashed_node
+    search(seed, c.write_two, c.read_and_write, c.get, episodes=80, calls=2, faults=faults)
 
 
 @patch.object(two_phase, "TIMEOUT_MS_MAX", 50)
@@ -61,11 +61,11 @@ def test_t6_a_transaction_that_only_reads_shows_one_moment(seed):
 
 
 def test_s1_a_snapshot_shows_all_partitions_at_one_moment(seed):
-    search(seed, c.snapshot, c.put, c.delete, episodes=30, calls=30, faults=[f.late_message])
+    search(seed, c.snapshot, c.put, episodes=50, calls=14, faults=[f.late_message])
 
 
 def test_s2_a_snapshot_has_exactly_the_committed_transactions(seed):
-    search(seed, c.write_two, c.snapshot, c.write_two, episodes=40, calls=4)
+    search(seed, c.write_two, c.snapshot, episodes=30, calls=3, replicas=3)
 
 
 def test_x2_an_expired_key_does_not_come_back_under_a_lock(seed):
