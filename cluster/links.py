@@ -173,7 +173,6 @@ class LinkMeter:
         self.sync_s: float | None = None
         """The time of this node's log writes, as the probes report it."""
         self.cpu: CpuFigures | None = None
-        self.is_short_of_cpu = False
         self.has_backlog = False
         self.paused_groups: tuple[GroupId, ...] = ()
         self.unfit_reason = ""

@@ -15,7 +15,7 @@ The rest is the same for all causes:
 | step | rule | module |
 | --- | --- | --- |
 | confirm | a period without evidence counts neither way | verdict.py |
-| hand over | only if the group's fit voters are a majority; spread over them | handover.py |
+| hand over | to the fit voters, if a majority can vote in time | successors.py, handover.py |
 | return | after 50 good periods; twice as many after each relapse, up to 400 | verdict.py |
 
 An unfit node still votes, and leads if no other node can. A node that stores entries faster than it

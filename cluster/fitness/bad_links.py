@@ -45,7 +45,7 @@ class LinkWatch:
         `groups` has each set of voters that includes this node, with the number of its groups.
         """
         me = self._meter.me
-        is_gathered = _is_gathered_on(cluster_map, me)
+        is_gathered = is_gathered_on(cluster_map, me)
         self.slow_peers = set()
         affected = 0
         for voters, count in groups.items():
@@ -120,10 +120,10 @@ def _are_in_different_zones(cluster_map: ClusterMap, one: ReplicaId, other: Repl
     return len({node.zone for node in nodes if node is not None}) > 1
 
 
-def _is_gathered_on(cluster_map: ClusterMap, me: ReplicaId) -> bool:
-    """Returns whether `kvstore leaders gather` has put the leaders on the node `me` or its zone,
-    which then leads however far away the others are."""
+def is_gathered_on(cluster_map: ClusterMap, node: ReplicaId) -> bool:
+    """Returns whether `kvstore leaders gather` has put the leaders on `node` or its zone, which
+    then leads however far away the others are."""
     if cluster_map.gathered_on:  # recorded from feature level 4 on
-        return me in cluster_map.replicas_named(cluster_map.gathered_on)
-    held = [cluster_map.partitions[partition] for partition in cluster_map.partitions_of(me)]
-    return bool(held) and all(info.preferred_leader == me or info.is_moving for info in held)
+        return node in cluster_map.replicas_named(cluster_map.gathered_on)
+    held = [cluster_map.partitions[partition] for partition in cluster_map.partitions_of(node)]
+    return len(held) > 1 and all(info.preferred_leader == node or info.is_moving for info in held)

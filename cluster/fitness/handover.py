@@ -1,10 +1,4 @@
-"""Decides how an unfit node gives up its leaderships, and to which voters.
-
-A group keeps its slow leader unless its fit voters are a majority, because the election and every
-write would wait for a slow node anyway. A voter whose syncs take over half the minimum election
-timeout cannot vote in time, and never counts as fit. If that voter is the leader, voters with far
-smaller problems do count. If the leader has bad links or is short of CPU, every voter counts that
-keeps up. In each case, a majority must also be able to vote in time (control/candidates.py).
+"""Decides how an unfit node gives up its leaderships to the voters of successors.py.
 
 A leader that is cut off from a voter relies on what the other voters hear from it. If that voter
 cannot receive from them, the handover can stop reads for some seconds.
@@ -72,7 +66,7 @@ def plan_step_down(
     `writing_ticks` is the age of the leader's current log write. `successors` are the voters that
     are nearly caught up, recently active and fit to lead; each `attempt`, counted from 0, picks the
     next of them, since a transfer may fail. Over bad links, every transfer may expire, so the
-    leader then steps down. Pass `has_bad_links` only if the fit voters are a majority.
+    leader then steps down. Pass `has_bad_links` only if a successor can be elected in time.
 
     `others_can_elect` says whether the other voters are believed to form a majority that can
     persist its votes. Without one, a stuck disk lets no other node be elected, and stepping down

@@ -24,15 +24,13 @@ from kvstore.cluster.fitness.handover import (
 from kvstore.cluster.fitness.slow_cpu import SlowCpuWatch
 from kvstore.cluster.fitness.slow_disk import SlowDiskWatch
 from kvstore.cluster.fitness.stuck_disk import DiskTimeout
-from kvstore.cluster.ids import GroupId, MemberId, ReplicaId, group_of, replica_of
+from kvstore.cluster.ids import GroupId, ReplicaId, group_of, replica_of
 from kvstore.cluster.links import LinkStatus
 from kvstore.cluster.partition.placement import CAUGHT_UP_LAG_ENTRIES
-from kvstore.cluster.raft.quorum import is_majority
 from kvstore.control.candidates import transfer_candidates, voluntary_candidates
 from kvstore.control.disk_guard import DiskGuard
 from kvstore.control.link_monitor import LinkMonitor
 from kvstore.replica.host import Host
-from kvstore.replica.replica import Replica
 from kvstore.replica.space import Space
 
 _DECLARE_TICKS: Final = 5
@@ -115,7 +113,6 @@ class FitnessGuard:
         host.links.cpu = self._cpu.figures
         probes = host.links.live_probes.values()
         self._cpu.review([each.cpu for each in probes if each.cpu is not None])
-        host.links.is_short_of_cpu = self._cpu.is_slow
         busy = [
             each
             for each in host.replicas.values()
@@ -213,7 +210,7 @@ class FitnessGuard:
                 writing_ticks=self._disk.writing_ticks,
                 successors=options,
                 attempt=self._attempts[group],
-                others_can_elect=self._others_can_elect(replica),
+                others_can_elect=host.others_can_elect(replica),
                 has_bad_links=self._links.is_slow
                 and bool(voluntary_candidates(host, replica).lags),
             )
@@ -232,14 +229,3 @@ class FitnessGuard:
             if leader is not None and leader != host.links.me:
                 leaders.append(leader)
         return leaders
-
-    def _others_can_elect(self, replica: Replica) -> bool:
-        return is_majority(
-            replica.core.configuration,
-            lambda voter: voter != replica.me and self._can_store_entries(voter),
-        )
-
-    def _can_store_entries(self, peer: MemberId) -> bool:
-        """Whether `peer` was heard from recently and can store entries."""
-        within_ticks = self._host.config.election_ticks_min
-        return self._host.contacts.can_store_entries(replica_of(peer), within_ticks)

@@ -128,14 +128,18 @@ class LeaderBalancer:
         count_cuts = cache(host.links.count_cuts)
         before, self._outreached = self._outreached, {}
         leads: dict[PartitionId, TransferCandidates] = {}
+        held = cluster_map.partitions_of(self._me)
+        preferred_here = {each for each in held if cluster_map.replicas_of(each)[0] == self._me}
         for group, replica in host.replicas.items():
             if not replica.is_leader:
                 continue
-            candidates = voluntary_candidates(host, replica)
             cuts = {} if cluster_map.gathered_on else count_cuts(replica.voters)
             own = cuts.get(self._me, 0)
             if not own:
                 self._handovers.pop(group, None)
+                if group == META_GROUP or partition_of(group) in preferred_here:
+                    continue
+            candidates = voluntary_candidates(host, replica)
             ready = [
                 peer
                 for peer in candidates.caught_up(CAUGHT_UP_LAG_ENTRIES)

@@ -403,15 +403,18 @@ class Host:
             self._scheduler.mark_dirty(replica)
 
     def _others_have_files(self, replica: Replica) -> bool:
-        return self._lost_files_ticks >= _LOST_FILES_NOTICE_TICKS and is_majority(
+        return self._lost_files_ticks >= _LOST_FILES_NOTICE_TICKS and self.others_can_elect(replica)
+
+    def others_can_elect(self, replica: Replica) -> bool:
+        """Returns whether a majority of the group can store votes without this node's `replica`."""
+        return is_majority(
             replica.core.configuration,
-            lambda voter: (
-                voter != replica.me
-                and self.contacts.can_store_entries(
-                    replica_of(voter), self.config.election_ticks_min
-                )
-            ),
+            lambda voter: voter != replica.me and self.can_store_entries(replica_of(voter)),
         )
+
+    def can_store_entries(self, node: ReplicaId) -> bool:
+        """Returns whether `node` was heard from recently, and can store entries and votes."""
+        return self.contacts.can_store_entries(node, self.config.election_ticks_min)
 
     def step_down(self, group: GroupId) -> None:
         """Gives up the leadership of `group`."""

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, NodeStatus
 
 _VOTE_SYNC_MS_MAX: Final = 300
-"""Half of the default election timeout (control/candidates.py)."""
+"""Half of the default election timeout (cluster/fitness/successors.py)."""
 _NAMED_MAX: Final = 3
 
 
@@ -24,7 +24,7 @@ def describe_unsettled(placement: LeaderPlacement, status: ClusterStatus | None)
         return f"{sentence}; they will move later. kvstore status shows their progress"
     return (
         f"{sentence}: {'; '.join(reasons[:_NAMED_MAX])}. They will move later, once the new leader"
-        " and a majority of the replicas are fit"
+        " is fit and a majority of the replicas can vote in time"
     )
 
 

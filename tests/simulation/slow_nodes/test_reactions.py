@@ -7,9 +7,7 @@ stale reads. The test then runs the seed again, in each way that could make a di
 - Compared with the case that leadership is never transferred voluntarily: no more calls may fail,
   the longest gaps in reads and in writes may grow by only 1.5 s, and calls may not be slower.
 - Compared with the case that a slow node always hands over: calls may not be slower, unless the
-  alternative has more failures or longer gaps. This does not apply if one of three nodes is down,
-  or if the votes of two nodes may come too late. The leaders then stay by design, although a lucky
-  election would make calls faster (`control/candidates.py`).
+  alternative has more failures or longer gaps. KNOWN_LOSSES lists the seeds that fail this.
 - Compared with the case that the node that is short of CPU is killed: session and stale reads may
   not be slower.
 
@@ -71,10 +69,6 @@ def losses_to_doing_nothing(scenario, own):
 def losses_to_always_handing_over(scenario, own):
     """A slow node may keep its leaders only if a handover would gain nothing, or cost an outage."""
     if not (own.status and any(node.unfit_reason and node.leads for node in own.status.nodes)):
-        return {}
-    if scenario.nodes == 3 and any(each.kind in ("stop", "kill") for each in scenario.faults):
-        return {}
-    if len({each.node for each in scenario.faults if each.delays_votes}) > 1:
         return {}
     eager = run(scenario, "always")
     return delays(own, eager) if max(outages(eager, own).values()) <= 0 else {}
@@ -218,3 +212,10 @@ def test_leaders_leave_a_very_slow_disk_if_another_disk_only_just_votes_in_time(
     faults = (Fault("slow disk", 0, 0.28), Fault("slow disk", 1, 1.9, after_s=20))
     outcome = run(Scenario(84, 3, is_busy=True, faults=faults))
     assert (outcome.status.nodes[1].leads, outcome.reads.failed) == (0, 0)
+
+
+def test_leaders_leave_a_node_that_is_short_of_cpu_while_the_third_voter_is_down():
+    faults = (Fault("kill", 1), Fault("slow CPU", 0, 0.03, after_s=3))
+    outcome = run(Scenario(1, 3, is_busy=True, faults=faults))
+    assert (outcome.status.nodes[0].leads, outcome.writes.failed) == (0, 0)
+    assert outcome.writes.latency_s < 0.07

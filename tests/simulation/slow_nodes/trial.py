@@ -46,12 +46,6 @@ class Fault:
     after_s: float = 0
     """The time since the previous fault."""
 
-    @property
-    def delays_votes(self):
-        """Whether the node's vote in a handover may take longer than the election timeout."""
-        harmless = {"slow disk": 0.3, "distant link": 0.2, "lossy link": 0}
-        return self.kind in harmless and self.severity > harmless[self.kind]
-
     def inject(self, site):
         machine, network = site.machines[self.node], site.cluster.network
         if self.kind == "slow disk":
