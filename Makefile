@@ -51,7 +51,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -160,6 +160,9 @@ chaos-races: $(READY_DEV) ## Search for orders of messages that break the invari
 
 chaos-operator: $(READY_DEV) ## Simulate an operator who stops nodes, edits flags and boots old machines, in 200 seeds (15 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/careless tests/simulation/survival -m chaos
+
+chaos-overload: $(READY_DEV) ## Check that overload control refuses no load that the cluster can serve, in 200 seeds (10 minutes)
+	$(PYTEST) --numprocesses $(JOBS) tests/simulation/overload -m chaos
 
 chaos-slow-nodes: $(READY_DEV) ## Compare the reactions to slow nodes with doing nothing, in 300 seeds, and load a busy host (30 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/slow_nodes tests/process/faults/test_slow_cpu.py -m chaos

@@ -7,7 +7,8 @@ calls would not help with those. A node whose delay exceeds OVERLOAD_S is *overl
 An overloaded node issues *tickets*, each of which lets a client begin one transaction, listing or
 wait for a lock. The node issues one *window* of tickets in the time of one delay. So the rate falls
 as soon as calls queue up, and the work in progress stays about level. The window itself changes
-slowly, until the delay is near TARGET_S.
+slowly, until the delay is near TARGET_S. Clients also earn tickets by work that was served
+(client/dispatch/tickets.py).
 
 Nodes decide what is an overload, and clients do not guess. A client that judged by the time of its
 calls would take distance, a slow disk or a failover for an overload, and would hold work back in
@@ -31,7 +32,10 @@ TARGET_S_MIN, if the work that gets tickets has less time than this many."""
 DELAY_S_MIN: Final = 0.05
 """A shorter delay counts as none."""
 CALM_S: Final = 1.0
-"""An overload ends once the delay has been below OVERLOAD_S, and nobody has waited, this long."""
+"""An overload ends once the delay has been below OVERLOAD_S this long, or below TARGET_S_MIN while
+clients wait."""
+REQUEST_S_MAX: Final = 5.0
+"""The longest wait of one request for tickets. A client with more time then asks again."""
 _TURNS_PER_CALL_MIN: Final = 4
 _TURNS_PER_CALL_MAX: Final = 20
 """A call takes this many turns of the event loop. It spends any further time on disks and links."""
@@ -44,9 +48,8 @@ _OPERATIONS_PER_TICKET: Final = 8
 """A guess for the first window. A lock takes two operations, and a listing one per partition."""
 _WINDOW_MIN: Final = 1.0
 _KEYS_PER_TICKET: Final = 64
-_FLOOR_MAX: Final = 8.0
 """Bulk writes need no ticket, and would take all the capacity that a smaller window frees. So the
-window keeps one ticket for this many keys that are read or written, up to _FLOOR_MAX."""
+window keeps one ticket for this many keys that are read or written."""
 _GRANTS_PER_WINDOW: Final = 3
 _GAIN_PER_S: Final = 0.7
 """A ticket causes work for a second or more, so faster corrections would overshoot."""
@@ -137,7 +140,8 @@ class TicketRate:
         self.is_overloaded = False
         self._window = _WINDOW_MIN
         self._available = 0.0
-        """Negative after a grant that has drawn on the next ticks."""
+        """The unused tickets of the last few delays, for a batch of work. Negative after a grant
+        that has drawn on the next ticks."""
         self._last_s = self._calm_from_s = 0.0
         self._target_s = TARGET_S
         self._keys, self._pages = _Rate(), _Rate()
@@ -160,12 +164,13 @@ class TicketRate:
             self._window, self._target_s = window_max / _OPERATIONS_PER_TICKET, TARGET_S
         elif error < 1 or (has_waiters and self._window < window_max):
             self._window *= error ** (_GAIN_PER_S * step_s)
-        self._window = max(_WINDOW_MIN, min(_FLOOR_MAX, keys / _KEYS_PER_TICKET), self._window)
-        if own_s > OVERLOAD_S or has_waiters:
+        self._window = max(_WINDOW_MIN, keys / _KEYS_PER_TICKET, self._window)
+        if own_s > OVERLOAD_S or (has_waiters and own_s >= TARGET_S_MIN):
             self._calm_from_s = now_s + CALM_S
         self.is_overloaded = now_s < self._calm_from_s
         per_s = self._window / max(delay_s, self._target_s / _ERROR_MAX)
-        self._available = min(0.0, self._available) + per_s * step_s
+        saved_max = _DELAYS_PER_WORK * self._window if self.is_overloaded else 0.0
+        self._available = min(saved_max, self._available) + per_s * step_s
 
     def take(self, wanted: int, work_s: float) -> int:
         """Returns how many of `wanted` tickets a client gets now.
@@ -178,6 +183,6 @@ class TicketRate:
             return 0
         fitting_s = min(TARGET_S, max(TARGET_S_MIN, work_s / _DELAYS_PER_WORK))
         self._target_s += (fitting_s - self._target_s) / 8
-        granted = min(wanted, ceil(self._window / _GRANTS_PER_WINDOW))
+        granted = min(wanted, ceil(max(self._available, self._window / _GRANTS_PER_WINDOW)))
         self._available -= granted
         return granted

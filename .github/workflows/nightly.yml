@@ -29,6 +29,7 @@ jobs:
           - chaos-compose
           - chaos-zones
           - chaos-network
+          - chaos-overload
           - chaos-slow-nodes
           - chaos-storage
     runs-on: ubuntu-24.04

@@ -8,7 +8,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from kvstore.cluster.ids import META_GROUP
-from kvstore.cluster.overload import DelayEstimate, LoadSample, TicketRate
+from kvstore.cluster.overload import REQUEST_S_MAX, DelayEstimate, LoadSample, TicketRate
 from kvstore.replica.host import Host
 from kvstore.service.load import LoadTracker
 
@@ -26,7 +26,11 @@ class _Request(NamedTuple):
 
 
 class OverloadControl:
-    """The delay of one node, and the requests that wait for its tickets, in order of arrival."""
+    """The delay of one node, and the requests that wait for its tickets.
+
+    Requests whose clients will ask again have a queue of their own, and the two queues take turns.
+    Otherwise a crowd with long timeouts would leave no ticket for work that must begin soon.
+    """
 
     def __init__(self, host: Host, load: LoadTracker, announce: Callable[[int], object]) -> None:
         """`announce` sends the delay in ms to all clients. An idle client would otherwise begin its
@@ -39,7 +43,10 @@ class OverloadControl:
         self._announce_end_s = inf
         self._estimate = DelayEstimate()
         self._rate = TicketRate()
-        self._waiting: dict[asyncio.Future[int], _Request] = {}
+        self._urgent: dict[asyncio.Future[int], _Request] = {}
+        self._patient: dict[asyncio.Future[int], _Request] = {}
+        self._queues = [self._urgent, self._patient]
+        """The queue whose turn it is comes first."""
         self.begun_calls = self.ended_calls = 0
         """The small `Batch` calls so far."""
         self.delay_ms = 0
@@ -72,7 +79,7 @@ class OverloadControl:
             delay_s if leads else 0.0,
             peers_s,
             self._load.served,
-            has_waiters=leads and bool(self._waiting),
+            has_waiters=leads and any(self._queues),
         )
         self.is_overloaded = self._rate.is_overloaded
         self.delay_ms = min(max(round(1000 * delay_s), int(self.is_overloaded)), _DELAY_MS_MAX)
@@ -94,24 +101,28 @@ class OverloadControl:
         loop = asyncio.get_running_loop()
         granted: asyncio.Future[int] = loop.create_future()
         if wanted:
-            self._waiting[granted] = _Request(wanted, work_s, loop.time() + timeout_s)
+            queue = self._urgent if timeout_s < REQUEST_S_MAX else self._patient
+            queue[granted] = _Request(wanted, work_s, loop.time() + timeout_s)
             self._issue()
         else:
             granted.set_result(0)
         return granted
 
     def _issue(self) -> None:
-        while self._waiting:
-            granted, request = next(iter(self._waiting.items()))
+        while queue := self._queues[0] or self._queues[1]:
+            granted, request = next(iter(queue.items()))
             if not granted.done():
                 if not (count := self._rate.take(request.wanted, request.work_s)):
                     return
                 granted.set_result(count)
-            del self._waiting[granted]
+                if queue is self._queues[0]:
+                    self._queues.reverse()
+            del queue[granted]
 
     def _expire(self, now_s: float) -> None:
-        for granted, request in list(self._waiting.items()):
-            if request.until_s <= now_s and not granted.done():
-                granted.set_result(0)
-            if granted.done():
-                del self._waiting[granted]
+        for queue in self._queues:
+            for granted, request in list(queue.items()):
+                if request.until_s <= now_s and not granted.done():
+                    granted.set_result(0)
+                if granted.done():
+                    del queue[granted]

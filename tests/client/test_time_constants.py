@@ -24,7 +24,7 @@ delay (client/transport/node_delays.py).
   commit is not aborted.
 - the node's `overload.ANNOUNCE_EVERY_S` 10 ends before `node_delays.REPORT_S_MAX` 15, so that an
   idle client knows of an overload.
-- `lock_wait._QUEUED_PAUSE_S_MAX` 5 ends before `lock_queue.MARKER_TTL_S_MIN` 10, so that a lock
+- `lock_wait._QUEUED_PAUSE_S_MAX` 9 ends before `lock_queue.MARKER_TTL_S_MIN` 10, so that a lock
   keeps its queue.
 - `views.KEEP_ALIVE_EVERY_S` 5 ends before the node's `cluster_snapshots.IDLE_S_MAX` 30, so that a
   snapshot stays open.

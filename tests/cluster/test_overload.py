@@ -95,3 +95,19 @@ def test_an_overload_ends_after_a_calm_second():
     rate.tick(1.0 + CALM_S, 0.0, 0.0, Served(0, 0), has_waiters=False)
     assert not rate.is_overloaded
     assert rate.take(1000, 3.0) == 1000
+
+
+@pytest.mark.parametrize(("delay_s", "goes_on"), [(0.0, False), (TARGET_S, True)])
+def test_waiters_keep_an_overload_alive_only_while_the_node_has_a_delay(delay_s, goes_on):
+    rate = TicketRate()
+    rate.tick(1.0, 2 * OVERLOAD_S, 0.0, Served(0, 0), has_waiters=True)
+    rate.tick(1.0 + CALM_S, delay_s, 0.0, Served(0, 0), has_waiters=True)
+    assert rate.is_overloaded == goes_on
+
+
+def test_a_batch_gets_the_unused_tickets_of_the_last_few_delays():
+    rate = TicketRate()
+    for tick in range(1, 1000):
+        rate.tick(tick * TICK_S, 2 * OVERLOAD_S, 0.0, Served(0, 0), has_waiters=False)
+    assert 5 < rate.take(1000, 3.0) < 10
+    assert rate.take(1000, 3.0) == 0

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from random import Random
 from typing import Any, Final, Protocol
@@ -362,6 +362,10 @@ class Dispatcher:
             queue.compact()
             self.resubmit(queue)
 
+    def partitions_of(self, keys: Iterable[bytes]) -> list[PartitionId]:
+        """Returns the partitions of `keys`, in ascending order."""
+        return sorted({self.partition_of(key) for key in keys})
+
     def check_page_backlog(self, kind: type[Section], deadline_s: float) -> None:
         """Raises Unavailable if a new listing would spend most of its time in this client's queue.
 
@@ -445,6 +449,7 @@ class Dispatcher:
         This includes queues that are waiting for their backoff to end.
         """
         for partition in self.routing.learn_leaders(leaders):
+            self.tickets.reconsider()
             for kind, outbox in self._outboxes.items():
                 queue = outbox.queues[partition]
                 if queue.state is not _IDLE and not kind.allows_any_replica:

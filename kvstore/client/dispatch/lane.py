@@ -497,7 +497,8 @@ class Lane:
     # --- connecting
 
     async def _connect(self) -> None:
-        slow_s = 0.0 if self.connection.is_silent else self._delays.timer_s(SLOW_S)
+        others = self._delays.without((self.node.address,))
+        slow_s = 0.0 if self.connection.is_silent else others.timer_s(SLOW_S)
         timer = self._loop.call_later(slow_s, self.hedging.on_slow_connection)
         try:
             connected = await self.connection.connected(self._delays.timer_s(CONNECT_TIMEOUT_S))
@@ -527,6 +528,14 @@ class Lane:
         """Returns how long to wait for `call`, if that is `usual_s` at a node without a delay."""
         return self._delays.retry_timer_s(usual_s, self.node.address, call.ends_s - call.started_s)
 
+    def _slow_after_s(self, usual_s: float, call: BatchRpc) -> float:
+        """Returns when to ask the other nodes whether they now lead the partitions of `call`.
+
+        Only their delays lengthen `usual_s`, because this node may have hung since its last report.
+        """
+        others = self._delays.without((self.node.address,))
+        return others.retry_timer_s(usual_s, "", call.ends_s - call.started_s)
+
     def _schedule_check(self) -> None:
         """Sets the timer for the calls in flight, unless the timer fires early enough.
 
@@ -536,14 +545,13 @@ class Lane:
         now_s, overdue_s = self._loop.time(), self._overdue_s
         is_silent = self.connection.is_silent
         oldest, slow_s = next(iter(self.calls)), _SILENT_SLOW_S if is_silent else SLOW_S
+        again_s = slow_s if is_silent else overdue_s
         if self._delays.reports:
-            slow_s, overdue_s = (
-                self.stretched_s(slow_s, oldest),
-                self.stretched_s(overdue_s, oldest),
-            )
+            slow_s = self._slow_after_s(slow_s, oldest)
+            overdue_s = self.stretched_s(overdue_s, oldest)
         due_s = oldest.started_s + slow_s
         if due_s <= now_s:
-            due_s = now_s + (slow_s if is_silent else overdue_s)
+            due_s = now_s + again_s
         if self.queues and self._main is not None:
             due_s = min(due_s, self._main.started_s + overdue_s)
         if due_s < self._check_s:
@@ -571,7 +579,7 @@ class Lane:
             self._schedule_flush()
         slow_s = _SILENT_SLOW_S if self.connection.is_silent else SLOW_S
         for call in [
-            each for each in self.calls if now - each.started_s >= self.stretched_s(slow_s, each)
+            each for each in self.calls if now - each.started_s >= self._slow_after_s(slow_s, each)
         ]:
             if call.response is not None and call.is_abandoned():
                 call.is_dropped = True

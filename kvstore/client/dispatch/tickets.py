@@ -2,22 +2,27 @@
 
 A transaction, a listing or a lock takes several calls, all of which are wasted if the last one
 times out. So such work first waits for a *ticket* from the overloaded node, and is refused if it
-gets none in time. Work that has its ticket is never held back again, and does not return the
-ticket. A call of one step needs none, and neither does a call that ends work or keeps it alive.
+gets none in time. Work that has its ticket is never held back again. A call of one step needs none,
+and neither does a call that ends work or keeps it alive.
+
+Work that is served in time *earns* its client a ticket, as an acknowledgement lets TCP send the
+next packet. So a client keeps as much work going as is being served, whatever a node reports, and
+nodes ration only the increase. A refusal shows that there is more work than that. For some seconds
+after one, waiters get earned tickets only while the delay is short.
 
 The tasks of a client share one request to each node, and get their tickets in order of arrival.
 
-A window in each client would not help with hundreds of clients that make one call each. Refusing
-single requests would waste the rest of a listing, because each node would refuse different ones. A
-ticket is never returned, so a transaction that sleeps or a scan that is abandoned holds nothing.
-The price is one more request for each piece of work, and only in an overload. Bulk writes need no
-ticket, so the node keeps issuing a few beside them, even though its delay stays long.
+A window in each client alone would not help with hundreds of clients that make one call each.
+Refusing single requests would waste the rest of a listing, because each node would refuse different
+ones. Nodes get no ticket back, so a transaction that sleeps or an abandoned scan holds nothing.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Sequence
+from math import inf
 from random import Random
 from typing import Final
 
@@ -27,6 +32,7 @@ from kvstore.client.transport.channel import BATCH
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import closed_error
 from kvstore.cluster.errors import OVERLOADED
+from kvstore.cluster.overload import OVERLOAD_S, REQUEST_S_MAX
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.errors import Unavailable
 from kvstore.net.status import CallFailed
@@ -36,8 +42,6 @@ WORK_SHARE: Final = 0.6
 """Work stops waiting when it has WORK_S left, or this share of its time if that is less."""
 WAITERS_MAX: Final = 100_000
 """The most calls of one client that wait for one node. Further ones are refused at once."""
-_REQUEST_S_MAX: Final = 5.0
-"""The longest wait of one request at the node. The client then asks again."""
 _RESPONSE_S: Final = 1.0
 _TRANSIT_S_MIN: Final = 0.2
 _PAUSE_S: Final = 2.0
@@ -61,6 +65,48 @@ class Tickets:
         self._work_s = WORK_S
         """The time that the latest waiter keeps for its work."""
         self._requests: dict[str, asyncio.Task[None]] = {}
+        self._due_s: dict[str, float] = {}
+        """By address, when the node must respond to the request in flight."""
+        self._earned: deque[tuple[float, Sequence[int]]] = deque(maxlen=WAITERS_MAX)
+        """When each earned ticket expires, and the partitions of the work that earned it."""
+        self._refused_s = -inf
+        self._delays.on_overload_end = self.reconsider
+
+    def earn(self, partitions: Sequence[int], deadline_s: float, timeout_s: float) -> None:
+        """Earns a ticket for work on `partitions` that the nodes have just served.
+
+        The ticket holds for as long as the work took, plus the time that such work may wait.
+        Call this on the event loop, and only while a node reports a delay.
+        """
+        now_s, earned = self._loop.time(), self._earned
+        while earned and earned[0][0] <= now_s:
+            earned.popleft()
+        took_s, usual_timeout_s = now_s + timeout_s - deadline_s, WORK_S / WORK_SHARE
+        # Patient work must not keep the delay too long for work with the default timeout.
+        if now_s >= deadline_s or min(took_s, self._delays.timer_s(0.0)) > usual_timeout_s:
+            return
+        queues = [each for each in self._waiters.values() if each]
+        if queues and now_s < self._refused_s + WORK_S and self._delays.delay_s() > OVERLOAD_S:
+            return
+        wait_s = (1 - WORK_SHARE) * min(timeout_s, usual_timeout_s)
+        earned.append((now_s + took_s + wait_s, partitions))
+        if queues and self._spend():
+            most_urgent = min(queues, key=lambda waiters: next(iter(waiters.values())))
+            _release(most_urgent, 1, has_ticket=True)
+
+    def _spend(self) -> bool:
+        """Spends a ticket that was earned at an overloaded node. Returns False if there is none."""
+        now_s = self._loop.time()
+        while self._earned:
+            until_s, partitions = self._earned.popleft()
+            if until_s > now_s and self._issuer_for(partitions, False) is not None:
+                return True
+        return False
+
+    def reconsider(self) -> None:
+        """Makes all waiters choose their node again, after a change of leaders or of overloads."""
+        for waiters in self._waiters.values():
+            _release(waiters, len(waiters), has_ticket=False)
 
     def _issuer_for(self, partitions: Sequence[int], allows_any_replica: bool) -> NodeInfo | None:
         """Returns the slowest overloaded node that work on `partitions` needs, or None."""
@@ -84,12 +130,12 @@ class Tickets:
         self._work_s = min(WORK_S, WORK_SHARE * max(0.0, deadline_s - self._loop.time()))
         until_s = deadline_s - self._work_s
         while (node := self._issuer_for(partitions, allows_any_replica)) is not None:
-            if await self._wait_at(node, until_s):
+            if self._spend() or await self._wait_at(node, until_s):
                 return True
         return False
 
     async def _wait_at(self, node: NodeInfo, until_s: float) -> bool:
-        """Returns True with a ticket of `node`, or False if the overload of that node is over."""
+        """Returns True with a ticket of `node`, or False if the work may no longer need one."""
         address = node.address
         waiters = self._waiters.setdefault(address, {})
         if len(waiters) >= WAITERS_MAX:
@@ -102,6 +148,11 @@ class Tickets:
             async with asyncio.timeout_at(until_s):
                 return await ticket
         except TimeoutError:
+            # A node that does not respond may have hung. The work's own calls find out.
+            is_overdue = self._due_s.get(address, inf) < until_s
+            if is_overdue and not self._delays.without((address,)).overloaded():
+                return True
+            self._refused_s = until_s
             raise overloaded_error(node) from None
         finally:
             waiters.pop(ticket, None)
@@ -124,17 +175,15 @@ class Tickets:
                 # A ticket that arrives after its waiter has given up would be wasted.
                 transit_s = max(_TRANSIT_S_MIN, self._delays.delay_s(address))
                 left_s = max(waiters.values()) - self._loop.time()
-                wait_s = min(max(left_s - transit_s, left_s / 2, 0.0), _REQUEST_S_MAX)
+                wait_s = min(max(left_s - transit_s, left_s / 2, 0.0), REQUEST_S_MAX)
                 granted = await self._ask(address, len(waiters), wait_s)
-                is_over = address not in self._delays.overloaded()
-                if not granted and not is_over:
+                if granted:
+                    _release(waiters, granted, has_ticket=True)
+                elif address not in self._delays.overloaded():
+                    _release(waiters, len(waiters), has_ticket=False)
+                else:
                     # With hundreds of clients, the requests alone would take half of the capacity.
                     await asyncio.sleep(min(left_s, _PAUSE_S) * self._random.uniform(*_PAUSES))
-                while waiters and (granted or is_over):
-                    del waiters[ticket := next(iter(waiters))]
-                    if not ticket.done():
-                        ticket.set_result(not is_over)
-                        granted -= 1
         finally:
             del self._requests[address]
 
@@ -144,14 +193,26 @@ class Tickets:
         request.tickets_wanted, request.ticket_wait_ms = wanted, round(1000 * wait_s)
         request.work_ms = round(1000 * self._work_s)
         timeout_s = wait_s + self._delays.timer_s(_RESPONSE_S)
+        self._due_s[address] = self._loop.time() + wait_s
         try:
             response = await self._connections.to(address).call(_ASK, request, timeout_s)
         except CallFailed:
             # The node may be down. The work's own calls find out, and look for another leader.
             self._delays.record(address, 0, False)
             return 0
+        finally:
+            del self._due_s[address]
         self._delays.record(address, response.delay_ms, response.is_overloaded)
         return response.tickets
+
+
+def _release(waiters: dict[asyncio.Future[bool], float], count: int, *, has_ticket: bool) -> None:
+    """Ends the wait of the first `count` of the `waiters`."""
+    while waiters and count:
+        del waiters[waiter := next(iter(waiters))]
+        if not waiter.done():
+            waiter.set_result(has_ticket)
+            count -= 1
 
 
 def overloaded_error(node: NodeInfo) -> Unavailable:

@@ -260,7 +260,7 @@ class Lock:
         except BaseException:
             self._owner = b""
             if waiter.may_hold:
-                await run_shielded(waiter.leave)
+                await run_shielded(self._client._core, waiter.leave)
             raise
         finally:
             del renewals.endings[end]
@@ -334,7 +334,7 @@ class Lock:
         self._client._core.keys_in_use.let_go(self._queue.key, self._held)
         if loss:
             log.warning("%s", loss)
-        await run_shielded(partial(self._hand_over, value, was_lost=bool(loss)))
+        await run_shielded(self._client._core, partial(self._hand_over, value, was_lost=bool(loss)))
 
     async def holder(self) -> bytes | None:
         """Returns who holds the lock, in any process, or None if nobody does.

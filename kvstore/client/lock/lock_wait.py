@@ -56,7 +56,10 @@ _PAUSE_S_MIN: Final = 0.02
 _PAUSE_S_MAX: Final = 0.5
 _QUEUED_PAUSE_S: Final = 1.0
 """The polling interval of a waiter that watches its entry, in a short queue."""
-_QUEUED_PAUSE_S_MAX: Final = MARKER_TTL_S_MIN / 2
+_RENEWAL_S: Final = 1.0
+"""In a long queue, a waiter renews its entry only this long before the entry would expire. A longer
+TTL would make renewals rarer still, but the lock would then be handed to more dead waiters."""
+_QUEUED_PAUSE_S_MAX: Final = MARKER_TTL_S_MIN - _RENEWAL_S
 _SHORT_QUEUE: Final = 8
 """In a longer queue, the polling interval grows with the number of waiters."""
 ENTRIES_PER_CLIENT_MAX: Final = 32
@@ -195,9 +198,16 @@ class LockWaiter:
                     raise self._timeout_error() from problem
                 raise
             if token and (self._is_fresh() or await self._fence_and_renew(token)):
+                self._earn_ticket()
                 return token
             if self._is_past_deadline:
                 raise self._timeout_error()
+
+    def _earn_ticket(self) -> None:
+        dispatcher = self._client._core.dispatcher
+        if dispatcher is not None and dispatcher.delays.reports:
+            partitions = [dispatcher.partition_of(self._queue.key)]
+            dispatcher.tickets.earn(partitions, self._deadline_s, self._timeout_s)
 
     def _is_fresh(self) -> bool:
         """Returns whether a fenced write has set the lock's TTL, and no renewal is due yet."""
@@ -294,6 +304,7 @@ class LockWaiter:
         if self._take_conditions is not None:
             return 0
         if self._is_held and not self._blocking:
+            self._earn_ticket()
             raise self._timeout_error()
         if self._is_held and self._slots is None:
             await self._wait_for_slot()
@@ -336,8 +347,8 @@ class LockWaiter:
         The pause grows in a long queue, but stays short enough to keep the entry alive.
         """
         stretched_s = usual_s * max(1.0, self._waiters / _SHORT_QUEUE)
-        pause_s = min(stretched_s, _QUEUED_PAUSE_S_MAX, self._ttl_s / 3)
-        return min(self._random.uniform(0.5, 1.0) * pause_s, self._left_s)
+        longest_s = min(_QUEUED_PAUSE_S_MAX, max(self._ttl_s / 3, self._ttl_s - _RENEWAL_S))
+        return min(self._random.uniform(0.75, 1.0) * min(stretched_s, longest_s), self._left_s)
 
     async def _fence_and_renew(self, token: int) -> bool:
         """Renews a newly acquired lock, and deletes this waiter's queue entry.

@@ -122,7 +122,7 @@ class Registration(Generic[V]):
             renewer.cancel()
         self._client._core.shared(Renewals).endings.pop(self._end, None)
         self._client._core.keys_in_use.let_go(self._client._prefix + self.key, self._held)
-        await run_shielded(self._delete)
+        await run_shielded(self._client._core, self._delete)
 
     async def _delete(self) -> None:
         await self._entering.close()

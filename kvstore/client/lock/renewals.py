@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.errors import InvalidArgument, KVStoreError
 from kvstore.operations.arguments import Ttl, checked_ttl_ms
 
@@ -45,12 +46,12 @@ def checked_renewed_ttl_s(ttl: Ttl, what: str) -> float:
     return ttl_ms / 1000
 
 
-async def run_shielded(cleanup: Callable[[], Awaitable[object]]) -> None:
+async def run_shielded(core: ClientCore, cleanup: Callable[[], Awaitable[object]]) -> None:
     """Runs `cleanup` to its end, even if this task is cancelled meanwhile, and ignores its failure.
 
     The cancellation is raised afterwards. A second cancellation ends the wait at once.
     """
-    task = asyncio.get_running_loop().create_task(_run_best_effort(cleanup))
+    task = asyncio.get_running_loop().create_task(_run_best_effort(core, cleanup))
     try:
         await asyncio.shield(task)
     except asyncio.CancelledError:
@@ -59,8 +60,21 @@ async def run_shielded(cleanup: Callable[[], Awaitable[object]]) -> None:
         raise
 
 
-async def _run_best_effort(cleanup: Callable[[], Awaitable[object]]) -> None:
-    """Runs `cleanup` for at most _RELEASE_S_MAX, and ignores its failure."""
-    with suppress(KVStoreError, TimeoutError):
-        async with asyncio.timeout(_RELEASE_S_MAX):
-            await cleanup()
+async def _run_best_effort(core: ClientCore, cleanup: Callable[[], Awaitable[object]]) -> None:
+    """Runs `cleanup` for _RELEASE_S_MAX plus a few of the nodes' delays, and ignores its failure.
+
+    A release that gave up on a busy node would hold up all waiters for a TTL.
+    """
+    loop, timeout = asyncio.get_running_loop(), asyncio.timeout(None)
+
+    def end_soon() -> None:
+        dispatcher = None if core.shared(Renewals).is_closed else core.dispatcher
+        timeout.reschedule(loop.time() + (dispatcher.delays.timer_s(0.0) if dispatcher else 0.0))
+
+    timer = loop.call_later(_RELEASE_S_MAX, end_soon)
+    try:
+        with suppress(KVStoreError, TimeoutError):
+            async with timeout:
+                await cleanup()
+    finally:
+        timer.cancel()

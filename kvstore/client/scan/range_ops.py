@@ -69,12 +69,15 @@ async def count_keys(
     if not dispatcher.routing.can_merge_scans or not (
         merged := request_merged(dispatcher, pages, key_range, counts=True)
     ):
-        return await count_pages(dispatcher, key_range, pages, progress)
-    page = merged.page_of(await merged.future)
-    if page is None:
-        return await count_pages(dispatcher, key_range, pages, progress, merged.began_s)
-    progress(page.count)
-    return page.count
+        total = await count_pages(dispatcher, key_range, pages, progress)
+    elif (page := merged.page_of(await merged.future)) is None:
+        total = await count_pages(dispatcher, key_range, pages, progress, merged.began_s)
+    else:
+        progress(total := page.count)
+    if dispatcher.delays.reports and may_be_refused:
+        partitions = key_range.partitions(dispatcher.partitions)
+        dispatcher.tickets.earn(partitions, deadline_s, effective_timeout_s)
+    return total
 
 
 async def count_pages(

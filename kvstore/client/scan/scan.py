@@ -132,9 +132,8 @@ class ScanMerger:
         limit = self._range.limit
         try:
             rows = await merger.next_rows()
-            if self.is_consistent:
-                revisions = [part.revision for part in self._parts]
-                self.revisions = {n: at for n, at in enumerate(revisions) if at is not None}
+            if self.is_consistent or dispatcher.delays.reports:
+                self._on_first_rows(dispatcher)
             while rows:
                 self._rows = iter(rows)
                 for key, record in self._rows:
@@ -161,6 +160,15 @@ class ScanMerger:
             # Wait only briefly for slow nodes: they release the snapshots without us.
             if closing := self._close(dispatcher):
                 await asyncio.wait(closing, timeout=VIEW_ACTION_TIMEOUT_S)
+
+    def _on_first_rows(self, dispatcher: Dispatcher) -> None:
+        """Records the revisions of a consistent scan, and earns a ticket at busy nodes."""
+        if self.is_consistent:
+            revisions = [part.revision for part in self._parts]
+            self.revisions = {n: at for n, at in enumerate(revisions) if at is not None}
+        if dispatcher.delays.reports and isinstance(pages := self._pages, LivePageSource):
+            partitions = self._range.partitions(dispatcher.partitions)
+            dispatcher.tickets.earn(partitions, pages.deadline_s, pages.timeout_s)
 
     async def _begin(self, start: Start) -> tuple[Dispatcher, RowMerger | MergedRows] | None:
         """Connects, and requests the first pages. Returns None if the scan is closed meanwhile."""
@@ -427,6 +435,7 @@ def begin_scan(
             partial(core.begin, pages.timeout_s)
         )
         if may_be_refused:
+            pages.deadline_s = deadline_s
             if dispatcher.delays.reports:
                 partitions = key_range.partitions(dispatcher.partitions)
                 admit, is_free = dispatcher.tickets.admit, kind.allows_any_replica

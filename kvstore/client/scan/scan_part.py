@@ -57,6 +57,8 @@ class LivePageSource:
     ) -> None:
         self.may_be_refused = may_be_refused
         """Whether the listing is new work, which an overload holds back."""
+        self.deadline_s = 0.0
+        """For such a listing: its start, plus the timeout."""
         self.timeout_s = timeout_s
         """The timeout for each page. It begins anew while large responses of the node arrive."""
         self.kind = kind

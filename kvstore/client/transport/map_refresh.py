@@ -146,14 +146,16 @@ class MapRefresher:
         await asyncio.sleep(max(0.0, self._not_before_s - loop.time()))
         self.refusal = None
         fetches = [partial(self._fetch_from, address) for address in self._candidates()]
-        is_adopted = await any_succeeds(fetches, self._delays.timer_s(STAGGER_S))
+        delays = self._delays.without(self._avoid)  # an avoided node may have hung
+        is_adopted = await any_succeeds(fetches, delays.timer_s(STAGGER_S))
+        delays = self._delays.without(self._avoid)
         self._avoid.clear()
         self._prefer.clear()
         self._failures = 0 if is_adopted else self._failures + 1
         pause_s = self._interval_s
         if self._failures:
             pause_s = min(BACKOFF_S_MAX, pause_s + backoff_s(self._failures, self._random))
-        self._not_before_s = loop.time() + self._delays.timer_s(pause_s)
+        self._not_before_s = loop.time() + delays.timer_s(pause_s)
         return is_adopted
 
     def _candidates(self) -> list[str]:

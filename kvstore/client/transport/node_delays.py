@@ -4,11 +4,15 @@ A busy node reports its delay in its responses. The client's timers that take a 
 failure grow with that delay, because their map refreshes, hedges and new connections would slow
 the node down further. Without such reports, the timers keep their usual times, so that a failover
 takes no longer.
+
+A node may hang just after its report. So that report does not postpone asking the other nodes for
+new leaders, and it ends once a new leader replaces the silent node. Silence alone ends no report:
+with hundreds of clients, each hears nothing from an overloaded node for seconds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -33,6 +37,8 @@ class NodeDelays:
         self._now_s = now_s
         self.reports: dict[str, _Report] = {}
         """By address. Empty in a healthy cluster, so the frequent paths test only this."""
+        self.on_overload_end: Callable[[], object] = int
+        """Called when a node no longer counts as overloaded."""
 
     def record(self, address: str, delay_ms: int, is_overloaded: bool) -> None:
         """Records what a response of the node at `address` has said."""
@@ -45,7 +51,21 @@ class NodeDelays:
             }
             if delay_ms:
                 reports[address] = _Report(delay_ms / 1000, is_overloaded, now_s + REPORT_S_MAX)
+            before = self.reports.get(address)
             self.reports = reports  # other threads may be reading the former dict
+            if before is not None and before.is_overloaded and not (delay_ms and is_overloaded):
+                self.on_overload_end()
+
+    def forget_if_silent(self, address: str, since_s: float) -> None:
+        """Drops the report of the node at `address`, unless that report came after `since_s`."""
+        if address in self.reports and self.reports[address].until_s <= since_s + REPORT_S_MAX:
+            self.record(address, 0, False)
+
+    def without(self, addresses: Container[str]) -> NodeDelays:
+        """Returns the reports of the nodes that are not at `addresses`."""
+        others = NodeDelays(self._now_s)
+        others.reports = {at: each for at, each in self.reports.items() if at not in addresses}
+        return others
 
     def of_peer(self, address: str) -> PeerDelay:
         """Returns what a connection to the node at `address` needs."""

@@ -191,6 +191,7 @@ class TxnAttempts(Generic[V]):
         except KVStoreError as failure:
             failure.add_note(f"The last attempt raised {problem!r}; its reads are unconfirmed.")
             raise failure from problem
+        self._last.earn_ticket()
         return False
 
     async def _back_off(self, conflict: TransactionConflict) -> None:

@@ -65,11 +65,12 @@ async def transact_across_partitions(
     """
     dispatcher = (await core.begin(None))[0]
     require_two_phase_commit(dispatcher)
-    retries, run = TxnRetries(core, deadline_s - dispatcher.loop.time()), None
+    timeout_s = deadline_s - dispatcher.loop.time()
+    retries, run = TxnRetries(core, timeout_s), None
     keys = dict.fromkeys(transaction.keys())
     last_receipts: list[Receipt] | None = None
     if dispatcher.delays.reports:
-        await dispatcher.tickets.admit(sorted(set(map(dispatcher.partition_of, keys))), deadline_s)
+        await dispatcher.tickets.admit(dispatcher.partitions_of(keys), deadline_s)
     try:
         while True:
             if retries.attempts or retries.turn.is_contended(keys):
@@ -104,6 +105,8 @@ async def transact_across_partitions(
                     (positions.get(each, []), result.rest, run.last_revisions.get(each))
                     for each, result in results.items()
                 ]
+                if dispatcher.delays.reports:
+                    dispatcher.tickets.earn(dispatcher.partitions_of(keys), deadline_s, timeout_s)
                 return TransactionResult(holds, merge_results(branches[not holds], bodies))
     finally:
         retries.leave_queues(run)

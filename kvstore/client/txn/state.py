@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from asyncio import ensure_future, sleep
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from copy import copy
 from itertools import chain, starmap
 from typing import TYPE_CHECKING, Any, Final
@@ -386,7 +387,7 @@ class TxnState:
             raise self._failure
         if self._is_committed:
             return
-        self._require_open()
+        dispatcher, _ = self._require_open()
         self._failure = OutcomeUnknown(
             "the commit was cancelled, or is still under way; the transaction may take effect"
         )
@@ -398,8 +399,26 @@ class TxnState:
         except Exception as problem:
             if not is_interrupt(problem):
                 self._failure = copy(problem)  # without the traceback, which refers to this object
+            is_last_conflict = self._turn is None and isinstance(problem, TransactionConflict)
+            if is_last_conflict or isinstance(problem, REJECTION_ERRORS):
+                self.earn_ticket()
             raise
         self._failure, self._is_committed = None, True
+        if dispatcher.delays.reports:
+            self.earn_ticket()
+
+    def earn_ticket(self) -> None:
+        """Records that the nodes have served the transaction, whether or not they committed it."""
+        dispatcher = self._dispatcher
+        if dispatcher is None or not dispatcher.delays.reports:
+            return
+        partitions = dispatcher.partitions_of(self.used_keys[:SLICE_KEYS])
+        earning = partitions, self._deadline.end_s, self._core.checked_timeout_s(self._timeout_s)
+        if self.thread.is_current:
+            with suppress(RuntimeError):  # another thread has closed the client
+                dispatcher.loop.call_soon_threadsafe(dispatcher.tickets.earn, *earning)
+        else:
+            dispatcher.tickets.earn(*earning)
 
     async def commit_attempt(self, *, in_order: bool) -> None:
         """Commits an attempt of `run`, which the user's function must not do itself."""

@@ -313,6 +313,8 @@ class EventPoller:
             request.wait_ms = 0  # only a response shows that the failure is over
         method = self._throttled_method if is_throttled else self._method
         timeout_s = self.throttle.timeout_s(wait_ms, is_throttled=is_throttled)
+        if self._dispatcher.delays.reports:  # in whole seconds, so that the headers repeat
+            timeout_s += int(self._dispatcher.delays.timer_s(0.0, address))
         asked_s = self._dispatcher.loop.time()
         try:
             response = await self._call(address, method, request, timeout_s)

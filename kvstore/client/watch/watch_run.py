@@ -28,7 +28,7 @@ from kvstore.client.watch.initial_scan import InitialScan
 from kvstore.client.watch.poll import check_not_rolled_back
 from kvstore.client.watch.subscribers import PartitionProgress
 from kvstore.codec.tokens import WatchCursor
-from kvstore.errors import HistoryGone, InvalidArgument
+from kvstore.errors import DeadlineExceeded, HistoryGone, InvalidArgument
 
 HISTORY_RETRY_S: Final = 0.01
 """The delay before retrying a partition that has only just begun to keep a history."""
@@ -219,7 +219,9 @@ async def _subscribe_from_now(
             await subscription.wait_started(deadline_s - loop.time())
         except HistoryGone:
             if loop.time() > deadline_s:
-                raise
+                raise DeadlineExceeded(
+                    "the watch could not start before its timeout; try again, or raise `timeout_s`"
+                ) from None
             await asyncio.sleep(HISTORY_RETRY_S)
         except BaseException:
             subscription.close()

@@ -2,9 +2,11 @@
 
 A job may take several kvstore transactions, and the gateway itself may be the bottleneck. So the
 gateway does not wait for the tickets of nodes. In an overload, it runs only as many jobs as it has
-finished in the last quarter of a timeout, and so each takes about that long. The others wait in
-order of arrival, and their timeouts begin when they start. Without an overload, the window opens as
-in TCP's slow start, so that a sudden flood cannot start all its jobs before the overload is known.
+finished in the last three quarters of a timeout, and so each takes at most about that long. The
+others wait in order of arrival, and their timeouts begin when they start. A long wait shows that
+there are more jobs than can be served, and only the last quarter of a timeout counts then. Without
+an overload, the window opens as in TCP's slow start, so that a sudden flood cannot start all its
+jobs before the overload is known.
 
 A connection that has been served before waits for as long as its client stays, as it would on a
 busy Redis, because workers of job queues exit after an error. The commands of newer connections are
@@ -48,6 +50,7 @@ Submit = Callable[[JobRequest], "asyncio.Future[JobResult]"]
 
 class _Waiter(NamedTuple):
     is_abandoned: Callable[[], bool]
+    since_s: float
     until_s: float
 
 
@@ -99,9 +102,9 @@ class JobWindow:
         self._refuse(list(self._waiting))
 
     async def _wait(self, work: JobRequest, is_established: bool) -> bool:
-        wait_s = inf if is_established else _WAIT_SHARE * self._timeout_s
+        now_s, wait_s = self._loop.time(), inf if is_established else _WAIT_SHARE * self._timeout_s
         may_start: asyncio.Future[bool] = self._loop.create_future()
-        self._waiting[may_start] = _Waiter(work.is_abandoned, self._loop.time() + wait_s)
+        self._waiting[may_start] = _Waiter(work.is_abandoned, now_s, now_s + wait_s)
         try:
             return await may_start
         except asyncio.CancelledError:
@@ -140,7 +143,9 @@ class JobWindow:
         else:
             growth = 2.0 if now_s >= self._doubles_from_s else _GROWTH_PER_CHECK
             self._extra = min(_EXTRA_MAX, self._extra * growth)
-        while ends_s and ends_s[0] < now_s - _JOB_SHARE * self._timeout_s:
+        waited_s = now_s - next((each.since_s for each in self._waiting.values()), now_s)
+        share = _JOB_SHARE if waited_s > _JOB_SHARE * self._timeout_s else 1 - _JOB_SHARE
+        while ends_s and ends_s[0] < now_s - share * self._timeout_s:
             ends_s.popleft()
         is_overloaded = now_s < self._overloaded_until_s
         self._refuse(

@@ -16,8 +16,10 @@ from kvstore import (
     Codec,
     HistoryGone,
     InvalidArgument,
+    Unavailable,
 )
 from kvstore.client import AsyncClient
+from kvstore.client.watch.feed import FeedSubscription
 from tests.client.fake_cluster import FakeCluster
 
 PUT, DELETE, EXPIRY = ChangeKind.PUT, ChangeKind.DELETE, ChangeKind.EXPIRY
@@ -215,3 +217,18 @@ async def test_taking_from_a_closed_watch_lets_other_tasks_run(kv: AsyncClient) 
     asyncio.get_running_loop().call_soon(others.append, "ran")
     assert await changes.take() == []
     assert others
+
+
+async def test_a_watch_that_times_out_while_the_history_starts_has_lost_nothing(
+    kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def one_revision_behind(subscription: FeedSubscription, timeout_s: float) -> None:
+        subscription.close()
+        await asyncio.sleep(timeout_s + 0.01)
+        raise HistoryGone("the history begins at the next revision")
+
+    await kv.put("key", "value")
+    monkeypatch.setattr(FeedSubscription, "wait_started", one_revision_behind)
+    with pytest.raises(Unavailable):
+        async with kv.watch("key", timeout_s=0.2):
+            pass

@@ -112,3 +112,22 @@ def test_jobs_that_are_stuck_in_an_outage_hold_up_others_only_briefly():
         window.close()
 
     ThinWorld().run(main)
+
+
+def test_jobs_that_succeed_in_half_of_their_timeout_keep_their_rate_in_an_overload():
+    async def main():
+        now_s, jobs = asyncio.get_running_loop().time, []
+        began_s = now_s()
+
+        def submit(_work):
+            job_s = min(0.3 + (now_s() - began_s) / 2, TIMEOUT_S / 2)
+            return asyncio.create_task(asyncio.sleep(job_s, "served"))
+
+        window = JobWindow(submit, TIMEOUT_S, lambda: now_s() > began_s + 1)
+        for _ in range(2000):
+            jobs.append(asyncio.create_task(window.run(WORK, is_established=False)))
+            await asyncio.sleep(0.01)
+        assert set(await asyncio.gather(*jobs)) == {"served"}
+        window.close()
+
+    ThinWorld().run(main)

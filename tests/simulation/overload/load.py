@@ -54,7 +54,7 @@ async def transfer(kv, pick):
 
 
 async def lock(kv, pick):
-    async with kv.lock(f"lock/{pick(1 << 30)}", timeout_s=TIMEOUT_S):
+    async with kv.lock(f"lock/{pick(1 << 30)}", timeout_s=kv._core.checked_timeout_s(None)):
         pass
 
 
@@ -110,9 +110,9 @@ class Load:
     def run(self, job):
         return self.stage.result(self.loop.create_task(job))
 
-    def limit(self, share=SHARE):
+    def limit(self, share=SHARE, costs=ALL_WORK):
         for node in self.cluster.nodes:
-            node.cpu.limit(share, ALL_WORK)
+            node.cpu.limit(share, costs)
 
     async def call(self, call, kv):
         began_s, error = self.now_s, None

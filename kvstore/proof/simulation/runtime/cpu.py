@@ -23,6 +23,8 @@ class WorkCosts:
     call_ns: int = 0
     section_ns: int = 0
     """For each partition's share of a `Batch` call."""
+    byte_ns: int = 0
+    """For each byte of a request, so that batching does not make operations free."""
     ping_ns: int = 0
     connection_ns: int = 0
 

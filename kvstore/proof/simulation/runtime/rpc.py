@@ -296,7 +296,8 @@ class SimulatedServer:
             merged = kinds.count(SECTION_KIND_SCAN_MERGED)
             sections = len(kinds) + (_SECTIONS_PER_MERGED_SCAN - 1) * merged
             check = self.watch_merged_scans(message) if merged and self.watch_merged_scans else None
-            self.cpu.charge(self.loop, costs.call_ns + sections * costs.section_ns)
+            size_ns = sections * costs.section_ns + len(request) * costs.byte_ns
+            self.cpu.charge(self.loop, costs.call_ns + size_ns)
             response = await handler.serve(message, context)
             if check is not None:
                 check(response)
