@@ -10,12 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
-from kvstore.cluster.fitness.verdict import SlowVerdict
+from kvstore.cluster.fitness.verdict import SLOWER_FACTOR, SlowVerdict
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.links import BULK_BYTES_PER_S, LinkFigures, LinkMeter
 from kvstore.cluster.partition.map import ClusterMap
 
-_WORSE_FACTOR: Final = 3
 # A difference matters only if it is large beside a period, the minimum election timeout.
 STALLED_PERIODS_MIN: Final = 2.5
 _ROUND_TRIP_PERIODS_MIN: Final = 0.4
@@ -100,7 +99,7 @@ class LinkWatch:
         if not rivals and not self.is_slow:
             return []
         best = min(rivals, default=0.0)  # the loss of a rival does not clear this node
-        limit = max(_WORSE_FACTOR * best, best + periods_min * meter.period_s)
+        limit = max(SLOWER_FACTOR * best, best + periods_min * meter.period_s)
         return [peer for peer in others if self._cost(me, peer, cost) > limit]
 
     def _depends_on(self, bad: Collection[ReplicaId], others: Sequence[ReplicaId]) -> bool:

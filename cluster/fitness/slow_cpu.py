@@ -13,12 +13,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kvstore.cluster.fitness.verdict import SlowVerdict
+from kvstore.cluster.fitness.verdict import SLOWER_FACTOR, SlowVerdict
 from kvstore.cluster.links import CpuFigures
 
 LAG_S_MAX: Final = 0.01
 """A node whose ticks are on average no later than this is never short of CPU."""
-_LATER_FACTOR: Final = 3
 
 
 class SlowCpuWatch:
@@ -76,7 +75,7 @@ class SlowCpuWatch:
             # Of two middle values, take the one that speaks for this node.
             lag_s = sorted([each.lag_s for each in peers])[len(peers) // 2]
             share = sorted([each.share for each in peers])[(len(peers) - 1) // 2]
-            is_bad &= self.wait_s > _LATER_FACTOR * lag_s
+            is_bad &= self.wait_s > SLOWER_FACTOR * lag_s
             if is_bad and own.share >= share:
                 if self.is_slow:
                     return  # it catches up, or its peers are idle

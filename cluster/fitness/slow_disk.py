@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.cluster.fitness.verdict import SlowVerdict
+from kvstore.cluster.fitness.verdict import SLOWER_FACTOR, SlowVerdict
 from kvstore.cluster.ids import ReplicaId
 
 SYNC_S_MAX: Final = 0.1
@@ -25,7 +25,6 @@ _BYTES_PER_S: Final = 32 << 20
 """Large writes, as of a node that catches up, get additional time at this rate."""
 _CPU_WAITS_PER_WRITE: Final = 8
 """A write passes between two threads several times, and may wait for the CPU each time."""
-SLOWER_FACTOR: Final = 3
 _JUDGED_PERIODS: Final = 8
 _SLOW_PERIODS_MIN: Final = 6
 _REPORTED_PERIODS: Final = 5

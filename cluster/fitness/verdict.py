@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+SLOWER_FACTOR: Final = 3
+"""A disk, a CPU or a link is slow only if it takes this many times as long as the peers'."""
 RECOVERY_PERIODS: Final = 50
 """How many good periods end the verdict, unless the node has relapsed."""
 RECOVERY_PERIODS_MAX: Final = 8 * RECOVERY_PERIODS
