@@ -57,6 +57,7 @@ def test_events_arrive_in_the_order_of_the_commits_however_late_the_resolves(
         setting = start_until(slow, has_step(OperationKind.RESOLVE), f"MSET {key} 1 {second} 1")
         assert other.ask(f"GET {key}") == "1"
         assert other.ask(f"DEL {key}") == 1
+        stage.wait(0.05)
         slow.program.release()
         assert stage.result(setting) == "OK"
         stage.wait(0.2)

@@ -139,8 +139,10 @@ class Episode:
         scheduler.run(lambda: len(self._idle) == CLIENTS, self._on_message)
         for task in self._tasks:
             task.result()
-        self.stage.wait(0.001)
-        patient.run(self._make(patient, get_all, self._keys))
+        # A write in doubt could take effect between the keys of one read, and so hide a lost half.
+        for _ in range(2 if race.faults else 1):
+            self.stage.wait(0.001)
+            patient.run(self._make(patient, get_all, self._keys))
         assert self._calls[-1].steps, "the keys cannot be read after the episode"
         check_serial_order([step for call in self._calls for step in call.steps] + self.expiries)
 

@@ -25,8 +25,9 @@ def test_r6_a_listing_from_one_node_hides_no_committed_write(seed):
 
 
 def test_t2_an_intent_is_applied_if_and_only_if_its_transaction_commits(seed):
-    faults = *[f.stalled_caller] * 4, f.late_message, f.broken_connection, f.crashed_node
-    search(seed, c.write_two, c.read_and_write, c.get, episodes=80, calls=2, faults=faults)
+    search(seed, c.write_two, c.get, episodes=80, calls=2, faults=[f.stalled_caller])
+    faults = f.late_message, f.broken_connection, f.crashed_node
+    search(seed, c.write_two, c.read_and_write, c.get, episodes=30, calls=3, faults=faults)
 
 
 @patch.object(two_phase, "TIMEOUT_MS_MAX", 50)
