@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from kvstore.client.consistency import Receipt
@@ -43,6 +44,7 @@ from kvstore.errors import (
     Fenced,
     KVStoreError,
     OutcomeUnknown,
+    PermissionDenied,
     TransactionConflict,
 )
 from kvstore.operations import Operation, TransactionResult
@@ -135,9 +137,12 @@ async def _confirm_rejection(
         return
     await run.wait_until_resolved()
     if not isinstance(problem, Fenced):  # an outdated fencing token stays outdated
-        record = await read_record(dispatcher, key, deadline_s)
-        comparison, problem = explain_rejection(parts[partition], key, record, len(prefix))
-        checks.setdefault(partition, TxnPart()).comparisons.append(comparison)
+        with suppress(PermissionDenied):  # the user may only write the key
+            record = await read_record(dispatcher, key, deadline_s)
+            comparison, problem = explain_rejection(parts[partition], key, record, len(prefix))
+            checks.setdefault(partition, TxnPart()).comparisons.append(comparison)
+    if partition in checks:  # a lock on the key would turn rejections into conflicts
+        checks[partition].comes_last = True
     try:
         await TwoPhaseCommit(core, dispatcher, checks, deadline_s, len(prefix)).commit()
     except OutcomeUnknown:

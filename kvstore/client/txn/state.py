@@ -70,6 +70,7 @@ from kvstore.errors import (
     InvalidArgument,
     KVStoreError,
     OutcomeUnknown,
+    PermissionDenied,
     TransactionConflict,
     ValueTooLarge,
 )
@@ -126,7 +127,7 @@ class TxnState:
         self.waits_in_doubt: Callable[[], bool] | None = None
         """For `Dispatcher.wait_in_doubt`, on the write that decides the transaction."""
         self.wanted_primary: tuple[bytes, int] | None = None
-        """The arguments of `AsyncTransaction._decide_at`."""
+        """A key of the partition that should decide, and that part's `ordered_writes`."""
         self._two_phase: TwoPhaseCommit | None = None
         """The last two-phase commit of the transaction, if any."""
         self.needs_ticket = client._needs_tickets
@@ -468,16 +469,16 @@ class TxnState:
             return
         has_revisions = not (self._ranges or self._conditions or None in self._read_set.values())
         # Unchanged revisions held throughout, and an outdated fencing token stays outdated.
-        if has_revisions or isinstance(problem, Fenced):
-            await self.confirm_reads(in_order=in_order)
-            return
-        dispatcher, deadline_s = self._context
-        record = await read_record(dispatcher, key, deadline_s)
-        part = parts[dispatcher.partition_of(key)]
-        comparison, error = explain_rejection(part, key, record, len(self._prefix))
-        self._conditions.append(comparison)
+        if not (has_revisions or isinstance(problem, Fenced)):
+            dispatcher, deadline_s = self._context
+            with suppress(PermissionDenied):  # the user may only write the key
+                record = await read_record(dispatcher, key, deadline_s)
+                part = parts[dispatcher.partition_of(key)]
+                comparison, problem = explain_rejection(part, key, record, len(self._prefix))
+                self._conditions.append(comparison)
+        self.wanted_primary = key, 0  # a lock on the key would turn rejections into conflicts
         await self.confirm_reads(in_order=in_order)
-        raise error from None
+        raise problem from None
 
     async def _commit_large(self, parts: TxnParts, size: TxnSize, *, in_order: bool) -> None:
         dispatcher, _ = self._context

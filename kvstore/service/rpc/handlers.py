@@ -30,6 +30,7 @@ from kvstore.errors import (
     ReadOnly,
     ResourceExhausted,
     ScanExpired,
+    TransactionConflict,
     Unauthenticated,
     Unavailable,
 )
@@ -80,6 +81,7 @@ _CODES: Final[tuple[tuple[type[KVStoreError], Code], ...]] = (
     (CounterOverflow, Code.OUT_OF_RANGE),
     (HistoryGone, Code.OUT_OF_RANGE),
     (ScanExpired, Code.ABORTED),
+    (TransactionConflict, Code.ABORTED),
     (KVStoreError, Code.INTERNAL),
 )
 _REASONS: Final[Mapping[type[KVStoreError], str]] = {

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from kvstore import Compare, ConditionFailed, Increment, NotANumber, Put, TransactionConflict
 from kvstore.client.txn import pieces
 from kvstore.codec.command import OperationKind
+from kvstore.generated.kvstore.v1 import kv_pb2
+from kvstore.net.status import Code
+from kvstore.proof.workloads.mixed.grpc_caller import GrpcCaller
+from kvstore.security.access import Role
+from tests.simulation.snapshots.test_views import make_users
 from tests.simulation.stage import a_stage, key_in
 from tests.simulation.test_transaction_races import has_step
 
@@ -111,3 +118,37 @@ def test_a_condition_on_a_key_that_keeps_changing_fails_without_a_conflict(stage
     stage.wait(0.1)
     with pytest.raises(ConditionFailed):
         caller.run(by_begin(caller.kv, WRITES[ConditionFailed]))
+
+
+@pytest.mark.parametrize("book", [by_then, by_begin])
+def test_confirming_a_rejection_causes_no_conflict_for_other_rejected_writes(stage, book):
+    first, second = stage.program(), stage.program()
+    first.run(first.kv.put(SEAT, "taken"))
+    write = WRITES[ConditionFailed]
+    confirming = first.start_until(book(first.kv, write), has_step(OperationKind.COMMIT))
+
+    with pytest.raises(ConditionFailed):
+        second.run(by_begin(second.kv, write))
+    first.release()
+    with pytest.raises(ConditionFailed):
+        stage.result(confirming)
+
+
+def test_a_user_who_may_only_write_the_rejected_key_gets_its_error():
+    with a_stage(auth="on") as stage:
+        (token,) = make_users(stage, Role("booker", read=(b"closed/",), write=(b"seat/",)))
+        caller = stage.program(token)
+        caller.run(caller.kv.put(SEAT, "taken"))
+        for book in (*RETRYING, by_begin):
+            with pytest.raises(ConditionFailed, match=SEAT):
+                caller.run(book(caller.kv, WRITES[ConditionFailed]))
+
+
+def test_a_conflict_over_plain_grpc_has_the_status_aborted(stage):
+    holder, caller = stage.program(), stage.program(timeout_s=0.5)
+    holder.start_until(by_begin(holder.kv, Put(SEAT, "1")), has_step(OperationKind.COMMIT))
+    puts = [kv_pb2.Operation(put={"key": key.encode()}) for key in (SEAT, CLOSED)]
+
+    with pytest.raises(TransactionConflict) as raised:
+        caller.run(GrpcCaller(caller.kv, Random(1), 0).call("Transaction", then=puts))
+    assert raised.value.__cause__.code is Code.ABORTED

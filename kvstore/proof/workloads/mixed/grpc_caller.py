@@ -19,6 +19,7 @@ from kvstore.errors import (
     OutcomeUnknown,
     ReadOnly,
     ScanExpired,
+    TransactionConflict,
     Unavailable,
 )
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
@@ -63,7 +64,7 @@ class GrpcCaller:
                 Method(request, response_type), request(**fields), timeout_s
             )
         except CallFailed as failure:
-            raise _error_of(failure) from failure
+            raise _error_of(name, failure) from failure
         one = [response.receipt] if hasattr(response, "receipt") else []
         for each in (*one, *getattr(response, "receipts", ())):
             self.indexes[each.partition_id] = max(
@@ -138,7 +139,7 @@ def _comparison(compare: Compare) -> dict[str, Any]:
     }
 
 
-def _error_of(failure: CallFailed) -> KVStoreError:
+def _error_of(call: str, failure: CallFailed) -> KVStoreError:
     trailers, message = failure.trailers, str(failure)
     if trailers.get(OUTCOME_KEY) != Outcome.DEFINITE.value:
         return OutcomeUnknown(message)
@@ -151,4 +152,5 @@ def _error_of(failure: CallFailed) -> KVStoreError:
             return NotANumber(message)
         case "read-only":
             return ReadOnly(message)
-    return _ERRORS.get(failure.code, Unavailable)(message)
+    is_conflict = call == "Transaction" and failure.code is Code.ABORTED
+    return (TransactionConflict if is_conflict else _ERRORS.get(failure.code, Unavailable))(message)
