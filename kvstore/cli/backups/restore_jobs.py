@@ -57,7 +57,12 @@ def restore(options: Options, args: Namespace) -> int:
     if has_times and args.check and args.at is None:
         with open_store(args.file) as store:
             return list_times(options, store, check_all=True)
-    opening = state_at(args.file, args.at) if has_times else backup_file(args.file)
+    needs_users = not (args.missing_in or args.replace or args.prefix is not None)
+    opening = (
+        state_at(args.file, args.at, needs_users=needs_users)
+        if has_times
+        else backup_file(args.file)
+    )
     try:
         with exit_on_sigterm(), opening as source:
             return _run_job(options, source, args)

@@ -71,17 +71,22 @@ def backup_file(location: Location) -> Iterator[Source]:
 
 
 @contextmanager
-def state_at(location: Location, at_ms: int | None) -> Iterator[Source]:
+def state_at(location: Location, at_ms: int | None, *, needs_users: bool) -> Iterator[Source]:
     """Yields a continuous backup's state at the Unix time `at_ms`, or its newest state."""
     with _temporary_file() as path:
         with open_store(location) as store, progress(None, label="reading") as advance:
             timeline = Timeline(store)
             try:
-                mark, until_ms = rebuild(timeline, at_ms, path, partial(advance, 0))
+                mark, until_ms, users = rebuild(timeline, at_ms, path, partial(advance, 0))
             finally:
                 for problem in timeline.problems.values():
                     print_message(problem)
         print_message(f"using the backup's state at {format_time(mark.time_ms)}")
+        if needs_users and users.access is not None and not users.is_current:
+            print_message(
+                f"the users and roles are those of {format_time(users.time_ms)}: the backup may"
+                " lack later changes to them"
+            )
         yield Source(path, shlex.join([str(location), "--at", format_time(until_ms)]))
 
 

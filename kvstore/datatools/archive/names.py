@@ -3,6 +3,7 @@
 ```
 bases/MARK-FIRST-CHAIN-TIME-BYTES.backup
 increments/THOUSANDS/NUMBER-WRITER-TIME-BYTES[-CAUSE-TIME].increment
+users/MARK-WRITER-TIME.users, or .gap
 ```
 """
 
@@ -17,6 +18,7 @@ from typing import Final, NamedTuple
 
 BASES: Final = "bases"
 INCREMENTS: Final = "increments"
+USERS: Final = "users"
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
@@ -25,6 +27,7 @@ _BASE: Final = re.compile(rf"{BASES}/(\d{{12}})-(\d+)-(\d+)-{_TIME}-(\d+)\.backu
 _INCREMENT: Final = re.compile(
     rf"{INCREMENTS}/\d{{9}}/(\d{{12}})-(\d+)-{_TIME}-(\d+)(?:-([a-z]+)-{_TIME})?\.increment"
 )
+_USERS: Final = re.compile(rf"{USERS}/(\d{{12}})-(\d{{9}})-{_TIME}\.(users|gap)")
 _STEM: Final = rf"{INCREMENTS}/[0-9]{{9}}/[0-9]{{12}}"
 _PLAIN_END: Final = r"[0-9T.]{19}Z-[0-9]+\.increment"
 _PLAIN_LINES: Final = re.compile(rf"{_STEM}(-[0-9]+-){_PLAIN_END}(?:\n{_STEM}\1{_PLAIN_END})*")
@@ -114,6 +117,24 @@ class Base:
         return f"{base_stem(self.mark)}-{self.first}-{self.chain}-{time}-{self.size}.backup"
 
 
+@dataclass(frozen=True, slots=True)
+class UsersVersion:
+    """The file with the users and roles from `time_ms` on."""
+
+    mark: int
+    """The number of the newest mark at that time."""
+    writer: int
+    time_ms: int
+    is_gap: bool
+    """Whether the file is empty, and says that the users are unknown from that time on."""
+
+    @property
+    def name(self) -> str:
+        """The file's name in the store."""
+        stem = f"{USERS}/{self.mark:012d}-{self.writer:09d}-{_encode_time(self.time_ms)}"
+        return f"{stem}.{'gap' if self.is_gap else 'users'}"
+
+
 def base_stem(mark: int) -> str:
     """Returns how the name of the base for `mark` begins."""
     return f"{BASES}/{mark:012d}"
@@ -143,6 +164,17 @@ def parse_increment(name: str) -> Increment | None:
     try:
         interruption = Interruption(Cause(cause), _decode_time(since)) if cause else None
         return Increment(int(number), int(writer), _decode_time(time), int(size), interruption)
+    except ValueError:
+        return None
+
+
+def parse_users(name: str) -> UsersVersion | None:
+    """Returns the version of the users with this name, or None for a foreign file."""
+    if (found := _USERS.fullmatch(name)) is None:
+        return None
+    mark, writer, time, kind = found.groups()
+    try:
+        return UsersVersion(int(mark), int(writer), _decode_time(time), kind == "gap")
     except ValueError:
         return None
 

@@ -22,6 +22,7 @@ from kvstore.cluster.ids import Index, PartitionId, Term
 from kvstore.codec.backup import CHUNK_BYTES, SectionStart, SectionVerifier, encode_rows
 from kvstore.codec.record import record_expiry_ms, with_time_left
 from kvstore.codec.routing import partition_for
+from kvstore.datatools.archive.names import Increment
 from kvstore.datatools.archive.reading import (
     DamagedFile,
     open_file,
@@ -30,8 +31,8 @@ from kvstore.datatools.archive.reading import (
     read_mark,
     require_successor,
 )
-from kvstore.datatools.archive.store import Store
 from kvstore.datatools.archive.timeline import Choice, Timeline
+from kvstore.datatools.archive.users import FoundUsers, find_users
 from kvstore.datatools.bulk.scratch import scratch_database
 from kvstore.errors import CorruptionError
 
@@ -49,10 +50,10 @@ def rebuild(
     at_ms: int | None,
     path: Path,
     advance: Callable[[int], None] = lambda _records: None,
-) -> tuple[StoredMark, int]:
+) -> tuple[StoredMark, int, FoundUsers]:
     """Writes the state at the last mark up to `at_ms`, or at the newest one, to `path`.
 
-    Returns that mark, and the time from which the TTLs count. Damaged files go to
+    Returns that mark, the time from which the TTLs count, and the users. Damaged files go to
     `timeline.problems`, and older ones stand in if they can.
     Raises ConfigurationError if that state cannot be restored.
     """
@@ -67,10 +68,21 @@ def rebuild(
         choice = timeline.choose(at_ms)
         try:
             with scratch_database(_SCHEMA) as changes, path.open("wb") as file:
-                number, mark = _load_increments(timeline, choice, changes, count)
-                aged = advance_clocks(timeline, number, mark, choice.until_ms)
-                _merge(timeline.store, choice, changes, aged, BackupEncoder(file, path), count)
-                return mark, choice.until_ms
+                last, mark = _load_increments(timeline, choice, changes, count)
+                aged = advance_clocks(timeline, last.number, mark, choice.until_ms)
+                with open_file(timeline.store, choice.base) as stored:
+                    name = timeline.store.describe(choice.base.name)
+                    base, output = read_base(stored, name, mark), BackupEncoder(file, path)
+                    users = find_users(timeline, choice.base, base, last, at_ms)
+                    header = replace(
+                        base.header,
+                        taken_ms=mark.time_ms,
+                        has_clocks=False,
+                        has_users=users.access is not None,
+                    )
+                    output.write_header(header, users.access)
+                    _merge(base, name, changes, aged, output, count)
+                return mark, choice.until_ms, users
         except DamagedFile as problem:
             if problem.name in timeline.problems:
                 raise
@@ -79,8 +91,8 @@ def rebuild(
 
 def _load_increments(
     timeline: Timeline, choice: Choice, changes: sqlite3.Connection, count: Callable[[int], None]
-) -> tuple[int, StoredMark]:
-    """Stores the last change of each key in `changes`. Returns the last mark, and its number."""
+) -> tuple[Increment, StoredMark]:
+    """Stores the last change of each key in `changes`. Returns the last increment and its mark."""
     store, base = timeline.store, choice.base
     wanted = takewhile(
         lambda each: each.time_ms <= choice.until_ms and not each.begins_chain,
@@ -101,7 +113,7 @@ def _load_increments(
                 count(len(rows))
     if mark is None or mark.time_ms < base.time_ms:
         raise DamagedFile(f"the increments of {store.describe(base.name)} are missing", base.name)
-    return number, mark
+    return increment, mark
 
 
 def advance_clocks(timeline: Timeline, number: int, mark: StoredMark, until_ms: int) -> StoredMark:
@@ -119,36 +131,28 @@ def advance_clocks(timeline: Timeline, number: int, mark: StoredMark, until_ms: 
 
 
 def _merge(
-    store: Store,
-    choice: Choice,
+    base: BackupReader,
+    name: str,
     changes: sqlite3.Connection,
     mark: StoredMark,
     output: BackupEncoder,
     count: Callable[[int], None],
 ) -> None:
-    """Writes the base to `output`, with `changes` applied, and with the TTLs of `mark`."""
-    with open_file(store, choice.base) as file:
-        base = read_base(file, store.describe(choice.base.name), mark)
-        output.write_header(
-            replace(base.header, taken_ms=mark.time_ms, has_clocks=False), base.users
-        )
-        changed = changes.execute("SELECT part, key, record FROM changes ORDER BY part, key")
-        merged = _overlay(_base_rows(base, mark), (_at_mark(row, mark) for row in changed))
-        sections = groupby(merged, lambda row: row[0])
-        present, rows = next(sections, (None, iter(())))
-        for partition, revision in enumerate(mark.revisions):
-            start = SectionStart(PartitionId(partition), Index(0), Term(0), revision)
-            _write_section(output, start, mark, rows if partition == present else (), count)
-            if partition == present:
-                present, rows = next(sections, (None, iter(())))
-        if any(
-            each.start.revision > mark.revisions[each.start.partition]
-            for each in base.footer.sections
-        ):
-            raise CorruptionError(
-                f"{store.describe(choice.base.name)} is newer than its increments"
-            )
-        output.finish()
+    """Writes the keys of `base` to `output`, with `changes` applied, and the TTLs of `mark`."""
+    changed = changes.execute("SELECT part, key, record FROM changes ORDER BY part, key")
+    merged = _overlay(_base_rows(base, mark), (_at_mark(row, mark) for row in changed))
+    sections = groupby(merged, lambda row: row[0])
+    present, rows = next(sections, (None, iter(())))
+    for partition, revision in enumerate(mark.revisions):
+        start = SectionStart(PartitionId(partition), Index(0), Term(0), revision)
+        _write_section(output, start, mark, rows if partition == present else (), count)
+        if partition == present:
+            present, rows = next(sections, (None, iter(())))
+    if any(
+        each.start.revision > mark.revisions[each.start.partition] for each in base.footer.sections
+    ):
+        raise CorruptionError(f"{name} is newer than its increments")
+    output.finish()
 
 
 def read_base(file: BinaryIO, path: str, mark: StoredMark) -> BackupReader:

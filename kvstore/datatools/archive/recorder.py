@@ -1,6 +1,6 @@
-"""Runs a continuous backup: adds increments and bases to an archive, and deletes its old files.
+"""Runs a continuous backup: adds increments, bases and users to an archive, and deletes old files.
 
-Four tasks run side by side, and each retries on its own. So a base delays no increment, and old
+Five tasks run side by side, and each retries on its own. So a base delays no increment, and old
 files are deleted even while a full disk refuses new ones.
 
 A base is taken between marks, so it may already hold some changes of the next increments. An
@@ -21,6 +21,7 @@ from typing import BinaryIO, Final, Generic, NoReturn, TypeVar
 from kvstore.backup.increment_file import StoredMark
 from kvstore.backup.writer import BackupEncoder
 from kvstore.client import AsyncClient
+from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.increments import Increments
 from kvstore.client.admin.positions import SourceWentBack
 from kvstore.datatools.archive.claim import BEAT_S, ArchiveRefused, Claim
@@ -30,11 +31,13 @@ from kvstore.datatools.archive.retention import Ages, delete_before, oldest_need
 from kvstore.datatools.archive.store import Store
 from kvstore.datatools.archive.tail import BASE_AGE_MS_MAX, Tail, reaches_newest_mark
 from kvstore.datatools.archive.timeline import Timeline
+from kvstore.datatools.archive.users import UsersWriter
 from kvstore.datatools.mirror.lineage import MoveWatch
 from kvstore.errors import (
     ClusterReplaced,
     HistoryGone,
     KVStoreError,
+    PermissionDenied,
     ResourceExhausted,
     ScanExpired,
     Unavailable,
@@ -50,6 +53,10 @@ _RETRY_S_MIN: Final = 0.25
 _RETRY_S_MAX: Final = 5.0
 _BASE_RETRY_S_MAX: Final = 300.0
 _REPEAT_ERROR_S: Final = 60.0
+_USERS_EVERY_S: Final = 2.0
+_USERS_TIMEOUT_S: Final = 10.0
+_USERS_REFUSED_S: Final = 300.0
+"""The pause of a backup that may not read the users. The nodes log each refusal."""
 _TEMPORARY: Final = (Unavailable, ResourceExhausted, ScanExpired)
 _SETUP_ERRNOS: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EEXIST)
 
@@ -175,7 +182,8 @@ class Recorder:
         await self._retry("start", self._claim.acquire)
         await self._retry("start", self._load_tail)
         jobs = (self._keep_head(), self._add_increments(), self._add_bases(), self._tidy())
-        tasks = [asyncio.create_task(job) for job in jobs]
+        users = UsersWriter(self._store, self._tail)
+        tasks = [asyncio.create_task(job) for job in (*jobs, self._add_users(users))]
         try:
             done, _pending = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             done.pop().result()
@@ -202,7 +210,7 @@ class Recorder:
         resumes = f", from the mark of {format_time(tail.mark.time_ms)}" if tail.mark else ""
         self._report(f"backing up cluster {cluster_id} to {self._store.root}{resumes}")
 
-    # --- the four tasks
+    # --- the five tasks
 
     async def _keep_head(self) -> NoReturn:
         while True:
@@ -231,6 +239,12 @@ class Recorder:
             await self._next_base.reach(_NextBase.DUE)
             await self._retry("base", self._add_base, _BASE_RETRY_S_MAX)
             self._next_base.set(_NextBase.NOT_DUE)
+
+    async def _add_users(self, writer: UsersWriter) -> NoReturn:
+        await self._phase.reach(_Phase.WATCHING)
+        while True:
+            is_allowed = await self._retry("recording users", lambda: self._record_users(writer))
+            await asyncio.sleep(_USERS_EVERY_S if is_allowed else _USERS_REFUSED_S)
 
     async def _tidy(self) -> NoReturn:
         while True:
@@ -347,6 +361,22 @@ class Recorder:
         self._report(
             f"wrote a base of {base.size / (1 << 20):.1f} MiB, for {format_time(time_ms)} and later"
         )
+
+    async def _record_users(self, writer: UsersWriter) -> bool:
+        """Stores the users and roles if they have changed. Returns False if access is refused."""
+        try:
+            access = await UserManager(self._client, timeout_s=_USERS_TIMEOUT_S).export()
+            await self._increments.require_own_cluster()
+        except ClusterReplaced:
+            raise
+        except KVStoreError as problem:
+            await asyncio.to_thread(writer.record_gap)
+            if isinstance(problem, PermissionDenied):
+                return False
+            raise
+        size = await asyncio.to_thread(writer.record, access, self._now_ms())
+        self._written_bytes += size
+        return True
 
     async def _tidy_once(self) -> None:
         """Deletes old files, and asks for a new base if the newest mark lacks a file."""

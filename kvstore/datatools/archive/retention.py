@@ -19,6 +19,7 @@ from kvstore.datatools.archive.marks import time_between
 from kvstore.datatools.archive.names import Base
 from kvstore.datatools.archive.reading import check_files, read_mark
 from kvstore.datatools.archive.timeline import Period, Timeline
+from kvstore.datatools.archive.users import superseded_users
 
 _DELETES_AT_ONCE: Final = 1000
 _SLACK_DIVISOR: Final = 100
@@ -107,6 +108,7 @@ def _superseded(timeline: Timeline, base: Base) -> Iterator[str]:
     end = names.increment_stem(base.first)
     files = takewhile(lambda file: file.name < end, timeline.store.files(names.INCREMENTS))
     yield from (file.name for file in files if names.parse_increment(file.name))
+    yield from superseded_users(timeline.store, base)
 
 
 def _is_intact(timeline: Timeline, base: Base) -> bool:

@@ -23,7 +23,7 @@ from kvstore.datatools.archive.timeline import Period, Timeline
 CLOCK_STEP_MS_MAX: Final = 10_000
 """How far the clock may step back within a chain. The marks' times stand still meanwhile."""
 BASE_AGE_MS_MAX: Final = 86_400_000
-"""Even an idle cluster gets a new base this often, because only bases have users and roles."""
+"""Even an idle cluster gets a new base this often, so that no restore depends on one old file."""
 _FILES_MIN: Final = 3600
 _COST_BYTES_MIN: Final = 225 << 20
 """Increments below both of these limits are restored quickly, however small their base is."""

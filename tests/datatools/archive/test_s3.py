@@ -21,6 +21,7 @@ from kvstore.datatools.archive import s3
 from kvstore.local.plan import HOST, free_ports
 from tests.conftest import error_line
 from tests.datatools.archive.conftest import await_mark, backing_up, listed, state_at
+from tests.datatools.archive.test_users import check_that_users_are_followed
 from tests.support.waiting import block_until
 
 PROGRAMS = Path(__file__).parents[3] / "build" / "programs" / "bin"
@@ -199,3 +200,8 @@ def test_old_objects_go(server, source, at_source, tmp_path):
         block_until(lambda: source.increment("count") and not any(map(store.has, first)))
         await_mark(url, source)
     assert state_at(url, None, tmp_path / "state") == dict(source.scan())
+
+
+def test_a_continuous_backup_follows_the_users(command, server, source, at_source, tmp_path):
+    url = "s3://backups/users"
+    check_that_users_are_followed(command, url, source, at_source, tmp_path / "state")

@@ -1,0 +1,147 @@
+"""Records the users and roles in an archive when they change, and finds those of a given time.
+
+A file is valid until the next one, but only while its writer runs: the next process may lack the
+right to read users, or be of release 0.11.0, which has users only in its bases.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import xxhash
+
+from kvstore.backup.file_format import USERS_BYTES_MAX
+from kvstore.backup.reader import BackupReader
+from kvstore.datatools.archive.names import USERS, Base, Increment, UsersVersion, parse_users
+from kvstore.datatools.archive.store import Store
+from kvstore.datatools.archive.timeline import Timeline
+from kvstore.security.access import Access
+from kvstore.security.access_format import decode_access, encode_access
+
+if TYPE_CHECKING:
+    from kvstore.datatools.archive.tail import Tail
+
+_GAP_S: Final = 10.0
+"""If the users have changed between two reads that are further apart, that time is a gap."""
+_CHECKSUM_BYTES: Final = 8
+
+
+class FoundUsers(NamedTuple):
+    """The users and roles for a restore."""
+
+    access: Access | None
+    time_ms: int
+    """When the backup read them."""
+    is_current: bool
+    """Whether the backup would have recorded a change between then and the restored time."""
+
+
+class UsersWriter:
+    """Adds the files of users for one process."""
+
+    def __init__(
+        self, store: Store, tail: Tail, monotonic_s: Callable[[], float] = time.monotonic
+    ) -> None:
+        """Call this before the process adds an increment to `tail`."""
+        self._store = store
+        self._tail = tail
+        self._monotonic_s = monotonic_s
+        self._stored: Access | None = None
+        self._mark, self._latest_ms = tail.number, tail.confirmed_ms + 1
+        self._gap = self._version(is_gap=True) if tail.number else None
+        """The file that says that the users are unknown since they were last read."""
+        self._gap_due_s = monotonic_s()
+
+    def record_gap(self) -> None:
+        """Stores that the users are unknown since they were last read. Blocks."""
+        if self._gap is not None:
+            self._publish(self._gap, b"")
+            self._gap = None
+
+    def record(self, access: Access, now_ms: int) -> int:
+        """Stores `access` if it has changed, and returns the bytes written. Blocks."""
+        has_changed = access != self._stored
+        if has_changed and self._monotonic_s() >= self._gap_due_s:
+            self.record_gap()
+        # The names of one mark must ascend, even if the clock is set back.
+        mark = self._tail.number
+        self._latest_ms = max(now_ms, self._latest_ms + 1) if mark == self._mark else now_ms
+        self._mark, data = mark, b""
+        if has_changed:
+            data = encode_access(access)
+            data = xxhash.xxh3_64_digest(data) + data
+            self._publish(self._version(is_gap=False), data)
+        self._stored = access
+        self._latest_ms += 1
+        self._gap, self._gap_due_s = self._version(is_gap=True), self._monotonic_s() + _GAP_S
+        return len(data)
+
+    def _version(self, *, is_gap: bool) -> UsersVersion:
+        return UsersVersion(self._mark, self._tail.writer, self._latest_ms, is_gap)
+
+    def _publish(self, version: UsersVersion, data: bytes) -> None:
+        self._stored = None  # an upload that fails may still have arrived
+        with self._store.draft() as draft:
+            draft.write(data)
+            self._store.publish(draft, version.name)
+
+
+def find_users(
+    timeline: Timeline, base: Base, contents: BackupReader, last: Increment, at_ms: int | None
+) -> FoundUsers:
+    """Returns the users at `at_ms`, or the newest. `last` leads to the mark that is restored.
+
+    If the archive lacks the users of that time, returns older ones, which may be those of `base`.
+    """
+    newest, is_current = None, False
+    for each in _versions(timeline.store):
+        if each.mark > last.number:
+            break
+        # The clock may have been set back since an earlier chain.
+        if at_ms is None or each.time_ms <= at_ms or each.mark < base.chain:
+            newest = newest if each.is_gap else each
+            is_current = not each.is_gap and each.writer >= last.writer
+    in_base = FoundUsers(contents.users, contents.header.taken_ms, is_current=False)
+    if newest is None:
+        return in_base
+    is_after_base = newest.mark >= base.chain and newest.time_ms > in_base.time_ms
+    is_needed = is_current or is_after_base or in_base.access is None
+    access = _read(timeline, newest) if is_needed else None
+    return in_base if access is None else FoundUsers(access, newest.time_ms, is_current)
+
+
+def check_users(timeline: Timeline) -> None:
+    """Reads all files of users, and reports the damaged ones to `timeline`."""
+    for each in _versions(timeline.store):
+        if not each.is_gap:
+            _read(timeline, each)
+
+
+def superseded_users(store: Store, base: Base) -> Iterator[str]:
+    """Yields the names of the files of users that no time from `base` on needs."""
+    earlier = (each.name for each in _versions(store) if each.mark < base.first and not each.is_gap)
+    needed = max(earlier, default="")
+    yield from (name for name, _size in store.files(USERS) if name < needed and parse_users(name))
+
+
+def _versions(store: Store) -> Iterator[UsersVersion]:
+    """Yields the files in order, except those that a writer added after it was replaced."""
+    writer = 0
+    for name, _size in store.files(USERS):
+        if (version := parse_users(name)) and version.writer >= writer:
+            writer = version.writer
+            yield version
+
+
+def _read(timeline: Timeline, version: UsersVersion) -> Access | None:
+    """Returns the users in a file, or None if the file is damaged or has just been deleted."""
+    with suppress(FileNotFoundError):
+        data, _tag = timeline.store.read_tagged(version.name, _CHECKSUM_BYTES + USERS_BYTES_MAX)
+        checksum, encoded = data[:_CHECKSUM_BYTES], data[_CHECKSUM_BYTES:]
+        if checksum == xxhash.xxh3_64_digest(encoded):
+            return decode_access(encoded)
+        timeline.report(version.name, f"{timeline.store.describe(version.name)} is damaged")
+    return None
