@@ -202,7 +202,12 @@ def _import_redis(options: Options, args: Namespace) -> int:
 
 
 def _import_file(options: Options, args: Namespace) -> None:
-    from kvstore.datatools.files.importer import Importer, describe_speed, safe_to_import  # noqa: PLC0415 - not for --help
+    from kvstore.datatools.files.importer import (  # noqa: PLC0415 - not for --help
+        Importer,
+        describe_speed,
+        reporting_repeated_keys,
+        safe_to_import,
+    )
     from kvstore.datatools.files.row_reader import open_input, read_rows, row_noun  # noqa: PLC0415
     from kvstore.datatools.files.row_writer import row_writer  # noqa: PLC0415
 
@@ -213,6 +218,7 @@ def _import_file(options: Options, args: Namespace) -> None:
         layout = _layout(args)
         origin = f"{file.name}, {row_noun(file, layout)}"
         rows = safe_to_import(read_rows(file, layout, allows_empty=args.allow_empty))
+        rows = reporting_repeated_keys(rows)
         if args.dry_run:
             with row_writer(STDIO) as writer:
                 for row in rows:

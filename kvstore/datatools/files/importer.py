@@ -22,6 +22,7 @@ _READ_AHEAD_BYTES: Final = 8 << 20
 """Enough for a batch of large values to keep several leaders busy."""
 _ROW_OVERHEAD_BYTES: Final = _READ_AHEAD_BYTES // 4096
 """Limits the number of small rows in a batch."""
+_REMEMBERED_KEYS_MAX: Final = 100_000
 
 
 def safe_to_import(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
@@ -37,6 +38,26 @@ def safe_to_import(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
         elif not has_warned:
             print_message(f"keys of a mirror, such as {shortened(row.key)}, are left out")
             has_warned = True
+
+
+def reporting_repeated_keys(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
+    """Yields `rows`, and then warns if keys were repeated. Remembers only the first keys."""
+    hashes: set[int] = set()
+    count, repeats, example = 0, 0, b""
+    for row in rows:
+        count += 1
+        if hash(row.key) in hashes:
+            repeats, example = repeats + 1, example or row.key
+        elif len(hashes) < _REMEMBERED_KEYS_MAX:
+            hashes.add(hash(row.key))
+        yield row
+    if repeats:
+        keys = count - repeats
+        print_message(
+            f"the {count} rows have {'only' if keys == len(hashes) else 'at most'} {keys}"
+            f" key{'s' * (keys != 1)}: if a key is repeated, such as {shortened(example)}, the last"
+            " row wins"
+        )
 
 
 class Importer:

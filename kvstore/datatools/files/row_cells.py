@@ -30,6 +30,10 @@ _SEP_DIRECTIVE: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
 _QUOTED: Final = re.compile(r'"[^"]*"?')
 _BASE64_CELL: Final = re.compile(re.escape(BASE64_PREFIX) + r'\s*+"[^"]*+"\s*+\}\s*+')
 _NO_QUOTES_HINT: Final = "give --no-quotes if double quotes are ordinary characters in this file"
+_SPACES_WARNING: Final = (
+    "the spaces after delimiters are stored as part of the cells; they are ignored only if the file"
+    " has a header with such a space, as in 'key, value'"
+)
 _APOSTROPHE_WARNING: Final = (
     "some cells have an apostrophe before a formula, which is stored; if `export --spreadsheet`"
     " wrote this file, import it with --spreadsheet"
@@ -44,7 +48,7 @@ def csv_rows(
     warn: Callable[[str], None],
 ) -> Iterator[NumberedRow]:
     """Yields each row of CSV or TSV as its line number and a dict of its cells by column name."""
-    rows = _without_apostrophes(_cells(lines, kind, layout), layout, warn)
+    rows = _without_apostrophes(_cells(lines, kind, layout, warn), layout, warn)
     line, first = next(rows, (1, []))
     if not first:
         return
@@ -58,10 +62,10 @@ def csv_rows(
     for line, row in rows:
         if len(row) < len(names) or any(row[len(names) :]):
             hint = "put a cell that holds the delimiter or a line break in double quotes"
-            if mapper.is_native and not layout.header:
-                hint = "choose columns by --key 1 and --value 2"
-            elif layout.quotes is False:
+            if layout.quotes is False:
                 hint = "with --no-quotes, no cell can hold the delimiter or a line break"
+            if mapper.is_native and not layout.header and len(row) > len(names):
+                hint += "; to drop the other cells, choose columns by --key 1 and --value 2"
             raise LineError(line, f"{len(row)} cells for {len(names)} columns: {hint}")
         yield line, dict(zip(names, map(_decode_cell, row), strict=False))
 
@@ -97,9 +101,13 @@ def _without_apostrophes(
 
 
 def _cells(
-    lines: Iterator[str], kind: FileFormat, layout: FileLayout
+    lines: Iterator[str], kind: FileFormat, layout: FileLayout, warn: Callable[[str], None]
 ) -> Iterator[tuple[int, list[str]]]:
-    """Yields the rows that are not empty, each with its line."""
+    """Yields the rows that are not empty, each with its line.
+
+    Spaces at the start of a cell belong to the cell, until the header or a space before an opening
+    quote shows that the file is padded with spaces.
+    """
     before, first = -1, ""
     while not first.strip("\ufeff\r\n\t ,;|"):
         before, first = before + 1, next(lines, "")
@@ -114,6 +122,7 @@ def _cells(
     # Many programs write TSV without quoting. An export, recognized by its TTL column, does quote.
     is_export = first.rstrip().endswith(f"\t{TTL_FIELD}")
     may_be_plain = layout.quotes is None and delimiter == "\t" and not is_export
+    is_header, is_padded = layout.header, False
     while (row := reader.next_row()) is not None:
         if may_be_plain and reader.has_joined_rows(len(row)):
             raise LineError(
@@ -121,8 +130,17 @@ def _cells(
                 f"double quotes join lines that look like rows of their own; {_NO_QUOTES_HINT}, or"
                 " --quotes if they enclose cells",
             )
+        if not is_padded and any(reader.spaces):
+            is_padded = reader.has_padded_quote or (is_header and not reader.is_blank)
+            if not is_padded:
+                if set(reader.spaces[1:]) == {" "} and any(row[1:]):
+                    warn(_SPACES_WARNING)
+                row = [spaces + cell for spaces, cell in zip(reader.spaces, row, strict=True)]
         if any(row) and not reader.is_blank:
+            is_header = False
             yield reader.line, row
+        elif len(row) > 1 and row[0]:
+            warn("rows of only white space are skipped, unless their cells are in double quotes")
 
 
 class _RowReader:
@@ -135,15 +153,21 @@ class _RowReader:
         """The line in which the current row begins."""
         self.is_blank = False
         """Whether the current row has only white space and delimiters."""
+        self.spaces: list[str] = []
+        """The spaces that were skipped before each cell of the current row."""
+        self.has_padded_quote = False
+        """Whether any opening quote so far has followed a space."""
         self._before = before
         self._delimiter = delimiter
         self._characters = self._delimiters = self._cells = self._lines = 0
         self._delimiter_counts: set[int] = set()
         """How many delimiters the lines of the current row have, except for empty lines."""
-        skips = quotes and delimiter not in "\t "  # skip the space in "a", "b"
+        skips = delimiter not in "\t "  # skip the space in "a", "b"
         end, opening = re.escape(delimiter), ' *+"' if skips else '"'
         cell = f'{opening}(?:[^"]++|"")*+"|(?!{opening})[^{end}]*+' if quotes else f"[^{end}]*+"
         self._cell = re.compile(f"(?:{cell}){end}")
+        quoted = '(")(?:[^"]++|"")*+"?|' if quotes else "()"
+        self._cell_start = re.compile(f"{end}( *+)(?:{quoted}[^{end}]*+)") if skips else None
         csv.field_size_limit(ROW_CHARACTERS_MAX)
         self._rows = csv.reader(
             map(self._check_line_limits, lines),
@@ -158,6 +182,7 @@ class _RowReader:
         self.line = self._before + self._rows.line_num + 1
         self._characters = self._delimiters = self._cells = self._lines = 0
         self._delimiter_counts.clear()
+        self.spaces.clear()
         try:
             return next(self._rows, None)
         except csv.Error as problem:
@@ -187,11 +212,22 @@ class _RowReader:
         if self._delimiters >= COLUMNS_MAX:  # most of them may be within quoted cells
             # Every line of a row but the first begins within a quoted cell.
             self._count_cells(f'"{text}' if self._lines else text)
+        self._note_spaces(text)
         self._lines += 1
         self.is_blank = not text.replace(self._delimiter, "").strip()
         if delimiters or text.strip():
             self._delimiter_counts.add(delimiters)
         return text
+
+    def _note_spaces(self, text: str) -> None:
+        if self._cell_start is None or (self._lines and '"' not in text):
+            return
+        reopening = '"' if self._lines else ""
+        cells = self._cell_start.findall(self._delimiter + reopening + text)
+        for spaces, quote in cells[len(reopening) :]:
+            self.spaces.append(spaces)
+            if spaces and quote:
+                self.has_padded_quote = True
 
     def _count_cells(self, text: str) -> None:
         at = 0

@@ -139,7 +139,7 @@ class RowMapper:
 
     def field_names(self, columns: Sequence[str]) -> list[str]:
         """Returns the fields that a table's `columns` stand for: "Key" may stand for "key"."""
-        if not self.is_native:
+        if (self._key, self.value_field) != ("key", "value"):
             return list(columns)
         return [name.lower() if name.lower() in _NATIVE_FIELDS else name for name in columns]
 

@@ -125,7 +125,7 @@ def test_non_string_values_become_json_and_nan_becomes_null(tmp_path: Path) -> N
         (
             "a,1,5000\n",
             {"header": False},
-            "line 1: 3 cells for 2 columns: choose columns by --key 1",
+            "line 1: 3 cells for 2 columns: put a cell that holds",
         ),
         ('{"_id": {"$oid": "5f"}}', {"key": "_id"}, "line 1: _id is an object; the key may be a f"),
         ('{"id": {"S": "a"}, "b": {"S": "c"}}', {"key": "id"}, "line 1: id is an object; the key"),

@@ -1,0 +1,78 @@
+"""An import keeps the spaces that programs write, and ignores the padding that people type."""
+
+import csv
+import random
+
+import pytest
+
+from kvstore.datatools.files import importer
+from kvstore.datatools.files.row_layout import FileLayout
+from tests.cli.files.test_row_layouts import read, refusal, rows_of
+
+
+@pytest.mark.parametrize("header", [True, False])
+@pytest.mark.parametrize("delimiter", [None, ";", "|", " "])
+@pytest.mark.parametrize("dialect", ["excel", "excel-tab", "unix"])
+def test_an_import_reads_the_cells_that_python_has_written(
+    tmp_path, capsys, dialect, delimiter, header
+):
+    draw, path = random.Random(f"{dialect}{delimiter}{header}"), tmp_path / "a.csv"
+    delimiter = delimiter or csv.get_dialect(dialect).delimiter
+
+    def cell(length_min):
+        return "".join(draw.choices("   aä1\"',;|\t\r\n\\", k=draw.randint(length_min, 5)))
+
+    rows = [(" a", " b"), *((cell(1), cell(0)) for _ in range(200))]
+    with path.open("w", newline="", encoding="utf-8") as file:
+        csv.writer(file, dialect, delimiter=delimiter).writerows([("key", "value")] * header + rows)
+    layout = FileLayout(header=header, delimiter=delimiter, quotes=True)
+    found = [(row.key.decode(), row.value.decode()) for row in rows_of(path, layout)]
+    if "rows of only white space are skipped" in capsys.readouterr().err:
+        rows = [row for row in rows if "".join(row).strip() or row in found]
+    assert found == rows
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "key, value\na, 1\n b,   2\n",
+        '"key"; "value"\na; 1\nb; "2"\n',
+        'key,value\na, "1"\nb, 2\n',
+        "  key,value\n  a,1\n  b,2\n",
+    ],
+)
+def test_padding_is_ignored_if_the_header_or_a_quoted_cell_has_it(tmp_path, capsys, text):
+    assert read(tmp_path / "a.csv", text) == {"a": "1", "b": "2"}
+    assert capsys.readouterr().err == ""
+
+
+def test_only_spaces_that_look_like_padding_cause_a_warning(tmp_path, capsys):
+    path = tmp_path / "a.csv"
+    assert read(path, "key,value\na,    x\n a, \n") == {"a": "    x", " a": " "}
+    assert capsys.readouterr().err == ""
+    assert read(path, "key,value\na, 1\nb, 2\n") == {"a": " 1", "b": " 2"}
+    assert capsys.readouterr().err.count("spaces after delimiters are stored") == 1
+
+
+def test_the_advice_to_give_no_quotes_does_not_turn_padding_into_data(tmp_path):
+    path, text = tmp_path / "a.csv", 'key, value\na, "Blue" songs\nb, 2\n'
+    assert "--no-quotes" in refusal(path, text)
+    assert read(path, text, quotes=False) == {"a": '"Blue" songs', "b": "2"}
+
+
+def test_the_advice_to_leave_a_column_out_keeps_the_ttl(tmp_path):
+    path = tmp_path / "a.csv"
+    assert "--value value" in refusal(path, "KEY, VALUE, TTL_MS, NOTE\na, 1, 5000, x\n")
+    assert rows_of(path, FileLayout(value="value"))[0][:3] == (b"a", b"1", 5000)
+
+
+def test_the_advice_to_choose_columns_says_that_cells_are_dropped(tmp_path):
+    advice = refusal(tmp_path / "a.csv", "greeting,hello, world\n", header=False)
+    assert "in double quotes; to drop the other cells, choose columns" in advice
+
+
+@pytest.mark.parametrize(("remembered", "keys"), [(2, "only 2 keys"), (1, "at most 3 keys")])
+def test_repeated_keys_are_reported(command, tmp_path, monkeypatch, remembered, keys):
+    monkeypatch.setattr(importer, "_REMEMBERED_KEYS_MAX", remembered)
+    (path := tmp_path / "a.csv").write_text("key,value\na,1\nb,2\na,3\nb,4\n")
+    assert f"the 4 rows have {keys}" in command("import", str(path), "--dry-run").err
