@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
@@ -28,6 +29,8 @@ from kvstore.system.histogram import Histogram
 
 Handler = Callable[[Exchange, Login], Awaitable[Response]]
 
+_HOST: Final = re.compile(r"(\[[\w:.%~-]+\]|[\w.~%!$&'()*+,;=-]*)(:\d*)?", re.ASCII)
+"""The syntax of a Host header (RFC 9110, 7.2)."""
 OVER_LIMIT: Final = "over_limit"
 """Marks the ASGI state of a connection beyond --connections-max."""
 _ON_KEY: Final[dict[str, Handler]] = {
@@ -94,6 +97,8 @@ class Application:
 
     def _check_origin(self, exchange: Exchange) -> None:
         host = exchange.headers.get("host")  # only HTTP/1.0 may lack it, and no browser does
+        if host is not None and not _HOST.fullmatch(host):
+            raise InvalidArgument(f"the Host header {host[:100]!r} is invalid: send HOST[:PORT]")
         if host is not None and not is_allowed_host(host, self._hosts):
             advice = "use its IP address, or start it with --allow-host and that name"
             raise Refusal(421, f"the gateway is not at {host[:100]!r}: {advice}")

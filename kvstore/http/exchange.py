@@ -16,7 +16,6 @@ from starlette.types import Receive, Scope, Send
 from kvstore import InvalidArgument
 from kvstore.http.capacity import Capacity, Quota
 from kvstore.http.limits import (
-    CONTENDED_TIMEOUT_S,
     PIECE_BYTES,
     SMALL_BYTES,
     WAITING_UPLOADS_MAX,
@@ -28,6 +27,8 @@ Read = Callable[[], Awaitable[Response]]
 
 _STRAY_PERCENT: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _DISCARD_S: Final = 1.0
+_MAKE_WAY_EVERY_S: Final = 0.5
+"""How often a download checks whether requests wait for its memory. A fast one ends sooner."""
 
 
 class Exchange:
@@ -156,18 +157,21 @@ class Exchange:
         if len(response.body) <= SMALL_BYTES:
             await self.end(response.body)
             return
+        clock = asyncio.get_running_loop().time
+        check_s = clock() + _MAKE_WAY_EVERY_S
         with closing(UnsentBody(response)) as body:
             for start in range(0, body.size, PIECE_BYTES):
-                while not await self._is_reading():
+                while not await self._is_reading(check_s):
                     await self._make_way(body)
+                    check_s = clock() + _MAKE_WAY_EVERY_S
                 await self.write(await body.read(start, PIECE_BYTES))
         self.release()
         await self.end(b"")
 
-    async def _is_reading(self) -> bool:
-        """Returns whether the client takes more of the response within a moment."""
+    async def _is_reading(self, deadline_s: float) -> bool:
+        """Returns whether the client takes more of the response before `deadline_s`."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(CONTENDED_TIMEOUT_S):
+            async with asyncio.timeout_at(deadline_s):
                 await self._send({"type": "http.response.body", "more_body": True})
                 return True
         return False

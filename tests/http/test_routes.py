@@ -175,6 +175,8 @@ def test_a_write_is_applied_only_if_its_condition_holds(http: Http, kv: Client) 
         ("PUT /v1/kv/a", {"Content-Length": "x"}, 400, "malformed"),
         ("PUT /v1/kv/a", {"Content-Type": "Multipart/Form-Data; boundary=a"}, 400, "plain"),
         ("PUT /v1/kv/a", {"Host": "localhost:1", "host": "other.test"}, 400, "several Host"),
+        ("PUT /v1/kv/a", {"Host": "a b/c"}, 400, "Host header"),
+        ("PUT /v1/kv/a", {"Host": "localhost:x"}, 400, "Host header"),
         ("PUT /v1/kv/a", {"Host": "other.test"}, 421, "--allow-host"),
         ("PUT /v1/kv/a", {"Origin": "null"}, 403, "other web sites"),
         ("GET /v1/kv/a", {"Sec-Fetch-Site": "same-site"}, 403, "other web sites"),

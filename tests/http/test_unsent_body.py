@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import tempfile
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from starlette.responses import Response
 from structlog.testing import capture_logs
 
 from kvstore.http import unsent_body
-from kvstore.http.capacity import Quota
+from kvstore.http.capacity import Capacity, Quota
+from kvstore.http.exchange import Exchange
+from kvstore.http.limits import LARGE_BODIES_BYTES_MAX
 from kvstore.http.unsent_body import UnsentBody
 
 
@@ -41,3 +45,23 @@ async def test_the_log_says_once_that_no_file_can_be_written(
     [warning] = logs
     assert "set TMPDIR" in warning["event"]
     assert warning["reason"] == "No such file or directory"
+
+
+async def test_a_download_that_never_stalls_makes_way_for_a_waiting_request(monkeypatch):
+    monkeypatch.setattr("kvstore.http.exchange._MAKE_WAY_EVERY_S", 0.1)
+    value, received, pause_s = bytes(range(256)) * 32_000, bytearray(), 0.02
+
+    async def read_steadily(message):
+        await asyncio.sleep(pause_s)
+        received.extend(message.get("body", b""))
+
+    capacity, scope = Capacity(60, 100), {"method": "GET", "raw_path": b"/", "headers": []}
+    exchange = Exchange(scope, AsyncMock(), read_steadily, capacity)
+    response = await exchange.within_memory(AsyncMock(return_value=Response(value)))
+    download = asyncio.create_task(exchange.respond(response))
+    await capacity.bodies(len(value)).acquire(LARGE_BODIES_BYTES_MAX)
+    assert len(received) < len(value) / 2
+    pause_s = 0
+    await download
+    assert received == value
+    assert capacity.set_aside.used == 0
