@@ -26,9 +26,10 @@ VIEW_ACTION_TIMEOUT_S: Final = 1.0
 STAGE_S_MAX: Final = 40.0
 """The longest that a job reads from one scan. The cluster's history must reach back that far."""
 _QUICK_START_S: Final = 0.5
-LEVEL_KEYS_MIN: Final = 16
+LEVEL_KEYS_MIN: Final = 64
 """The keys in the first and smallest page of a scan that lists one level."""
-_LEVEL_KEYS_MAX: Final = 4096
+_KEYS_PER_REQUEST: Final = 128
+"""The smallest page, with its request, costs a node about as much as reading this many keys."""
 
 
 class PageSource(Protocol):
@@ -166,12 +167,14 @@ class PartitionScan:
     def _names_in(self, page: Page) -> list[bytes]:
         """Returns the distinct names of the keys in `page`, and sizes the next page by them.
 
-        Pages grow while most keys are names of their own. Otherwise they stay small, because the
-        next page skips all further keys of the last name.
+        The next page skips all further keys of the last name. Pages therefore stay small if names
+        have so many keys that another request is cheaper than reading them, and grow otherwise.
         """
         names = list(dict.fromkeys(map(self._rest.name_of, page.keys)))
-        limit = min(max(LEVEL_KEYS_MIN, 4 * len(names)), _LEVEL_KEYS_MAX)
-        self._query = replace(self._query, limit=limit)
+        limit = _KEYS_PER_REQUEST * (len(names) - 1)
+        if self._rest.limit is not None:
+            limit = min(limit, self._rest.limit * len(page.keys) // len(names))
+        self._query = replace(self._query, limit=max(LEVEL_KEYS_MIN, limit))
         return names
 
     async def _await_page(self, page: Future[Page]) -> Page:

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from kvstore import InvalidArgument
+from kvstore.client.scan.scan_part import LEVEL_KEYS_MIN
 from tests.client.fake_cluster import FakePartition
 
 
@@ -39,11 +40,20 @@ async def test_each_name_comes_once_in_order_also_page_by_page(
 
 
 async def test_a_name_costs_one_small_page_of_each_partition(kv, cluster, monkeypatch):
-    await kv.put_many({f"{name}/{number}": "" for name in "abc" for number in range(400)})
+    await kv.put_many({f"{name}/{number}": "" for name in "abc" for number in range(1200)})
     sizes, scan = [], FakePartition.scan
     monkeypatch.setattr(
         FakePartition, "scan", lambda *given: sizes.append(len(page := scan(*given))) or page
     )
     assert [name async for name in kv.scan_keys(separator="/")] == [b"a/", b"b/", b"c/"]
     assert len(sizes) <= 4 * len(cluster.partitions)
-    assert max(sizes) < 300
+    assert max(sizes) < 16 * LEVEL_KEYS_MIN
+
+
+@pytest.mark.parametrize("folder_keys", [1, 25, 100])
+async def test_small_folders_are_read_in_few_pages(kv, cluster, folder_keys):
+    await kv.put_many({f"{number // folder_keys}/{number}": "" for number in range(3000)})
+    cluster.page_keys_max, pages = 3000, []
+    names = [name async for name in kv.scan_keys(separator="/", receipts=pages)]
+    assert len(names) == 3000 // folder_keys
+    assert len(pages) <= 3 * len(cluster.partitions)
