@@ -42,6 +42,8 @@ _SECOND_TIMEOUT_S: Final = 3.0
 _HEARD_WITHIN_S: Final = 0.8
 _CONNECTING_S: Final = 3.0
 """For this long after its start, a node may not have connected to its peers yet."""
+_HANDOVER_PAUSES_S: Final = (0.05, 0.15, 0.3)
+"""The pauses before a status is collected again, if it may have met a change of leader."""
 
 
 class _Problem(NamedTuple):
@@ -68,7 +70,22 @@ async def fetch_own_status(core: ClientCore, timeout_s: float) -> ClusterStatus:
     connections, cluster_map, was_late = await find_map(core, timeout_s)
     left_s = max(0.001, deadline_s - clock())
     first_timeout_s = left_s if was_late else STATUS_TIMEOUT_S
-    return await fetch_status(connections, cluster_map, left_s, core.endpoints, first_timeout_s)
+    status = await fetch_status(connections, cluster_map, left_s, core.endpoints, first_timeout_s)
+    for pause_s in _HANDOVER_PAUSES_S:
+        left_s = deadline_s - clock() - pause_s
+        if left_s < first_timeout_s or not _may_have_met_handover(status):
+            break
+        await asyncio.sleep(pause_s)
+        status = await fetch_status(connections, cluster_map, left_s, core.endpoints)
+    return status
+
+
+def _may_have_met_handover(status: ClusterStatus) -> bool:
+    """Returns whether a group has no confirmed majority, although all nodes have responded.
+
+    The nodes respond at different moments, so during a handover none may claim to lead.
+    """
+    return all(node.is_reachable for node in status.nodes) and bool(status.survival.unavailable)
 
 
 async def fetch_status(

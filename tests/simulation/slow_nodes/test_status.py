@@ -58,3 +58,21 @@ def test_an_unsettled_cluster_always_says_what_it_waits_for():
             [],
             3,
         )
+
+
+def test_a_handover_is_not_reported_as_a_lost_majority_but_a_real_loss_is():
+    with an_operator("abc") as operator:
+        site, status = operator.site, operator.settle()
+        machines = {machine.name: machine for machine in site.machines}
+        for number in range(200):
+            before = status.partitions[number % len(status.partitions)]
+            successor = next(node for node in status.nodes if node.node_id != before.leader)
+            leader = machines[before.leader]
+            leader.loop.call_soon(leader.host.transfer_leadership, before.group, successor.replica)
+            site.wait(number % 10 * 0.0005)
+            assert operator.status().survival.unavailable == ()
+            site.wait(0.05)
+            status = operator.status()
+        for machine in site.machines[1:]:
+            machine.kill()
+        assert len(operator.status().survival.unavailable) == 1 + len(status.partitions)
