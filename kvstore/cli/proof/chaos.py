@@ -128,7 +128,13 @@ def add_chaos(parser: Parser) -> None:
     add("--redis", action="store_true", help="Send a part of the load through a Redis gateway.")
     text = "Encrypt connections, and change users, tokens and certificates meanwhile."
     add("--secure", action="store_true", help=text)
-    add("--compose", metavar="FILE", type=Path, help="Run this compose file's nodes in containers.")
+    add(
+        "--compose",
+        metavar="FILE",
+        type=Path,
+        action="append",
+        help="Run this compose file's nodes in containers. Repeat it to add overrides.",
+    )
 
     add = parser.add_argument_group("a running cluster").add_argument
     add("--endpoints", metavar="HOST:PORT,…", help="Use this cluster.")

@@ -122,7 +122,9 @@ def choose_target(args: Namespace, options: Options) -> ChaosTarget:
             " itself: leave --endpoints and --compose out"
         )
     if args.compose is not None:
-        return ComposeTarget(args.compose, args.seed, args.nodes if _typed(args, "nodes") else None)
+        file, *overrides = args.compose
+        nodes = args.nodes if _typed(args, "nodes") else None
+        return ComposeTarget(file, args.seed, nodes, overrides)
     return RunningTarget(
         args.endpoints,
         owned=args.i_own_this_cluster,
@@ -185,7 +187,7 @@ def reproduce_command(
         names += ["endpoints", "data_dir"]
         words += ["--i-own-this-cluster"] if args.i_own_this_cluster else []
     elif args.compose is not None:
-        names += ["compose"]
+        words += [word for file in args.compose for word in ("--compose", str(file))]
     else:
         names += ["nodes", "partitions", "network"]
         names += ["zones", "round_trip"] if args.zones > 1 else []

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shutil
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -46,20 +47,24 @@ class ComposeTarget(ChaosTarget):
 
     name = "compose"
 
-    def __init__(self, file: Path, seed: int, nodes: int | None = None) -> None:
-        """Plans the project, and creates nothing.
+    def __init__(
+        self, file: Path, seed: int, nodes: int | None = None, overrides: Sequence[Path] = ()
+    ) -> None:
+        """Plans the project, and creates nothing. Compose merges the `overrides` into `file`.
 
         Raises ConfigurationError without Docker or the file, unless the file has `nodes`, or if its
-        nodes could reach another cluster.
+        nodes require TLS or could reach another cluster.
         """
         super().__init__()
-        if not file.is_file():
-            raise ConfigurationError(f"compose is {file}, and there is no such file")
+        files = (file, *overrides)
+        for each in files:
+            if not each.is_file():
+                raise ConfigurationError(f"compose is {each}, and there is no such file")
         self._compose = engine.compose_command()
         in_use = engine.subnets_in_use()
         free = free_subnet([{"dst": each} for each in in_use if each.version == 4], os.getpid())
         net = str(free.network_address).removesuffix(".0")
-        self._file = read_users_file(self._compose, file, {"KVSTORE_NET": net})
+        self._file = read_users_file(self._compose, files, {"KVSTORE_NET": net})
         self._services = find_nodes(self._file)
         self.nodes = tuple(self._services)
         if nodes not in (None, len(self.nodes)):
@@ -67,6 +72,12 @@ class ComposeTarget(ChaosTarget):
                 f"--nodes is {nodes}, but {file} has {len(self.nodes)}: leave --nodes or --compose"
                 " out"
             )
+        for node, service in self._services.items():
+            if service.settings.requires_tls:
+                raise ConfigurationError(
+                    f"{node} requires TLS, which --compose does not support: set tls to optional"
+                    " and auth to off in a further --compose file, or use --secure instead"
+                )
         self._network = RunNetwork(self._file, self._services, free, in_use)
         name = f"kvstore-chaos-{seed}-{os.urandom(4).hex()}"  # two runs may have one seed
         volumes = engine.docker("volume", "ls", "--quiet").split()

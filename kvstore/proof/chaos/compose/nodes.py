@@ -66,6 +66,12 @@ class ServeSettings:
         return str(self.values.get("listen", "")).strip()
 
     @property
+    def requires_tls(self) -> bool:
+        """Whether the node refuses connections without TLS."""
+        mode = self._text("tls").strip()
+        return mode == "required" if mode else bool(self._text("tls_cert"))
+
+    @property
     def initial_nodes(self) -> dict[str, str]:
         """The addresses of the cluster's first nodes. Raises ConfigurationError."""
         return self._nodes("initial_nodes")
@@ -122,7 +128,8 @@ def find_nodes(file: UsersFile) -> dict[str, NodeService]:
             candidates.setdefault(settings.node_id, []).append(NodeService(name, service, settings))
     if not candidates:
         raise ConfigurationError(
-            f"{file.path} has no initial node, and a node that joins could join your cluster: give"
+            f"{file.path} has no initial node, and a node that joins could join your cluster. If"
+            " the nodes have profiles, name those in COMPOSE_PROFILES. Otherwise give"
             " each node KVSTORE_NODE_ID, and KVSTORE_INITIAL_NODES with that name"
         )
     return {node: _choose_service(node, candidates[node]) for node in sorted(candidates)}

@@ -21,7 +21,7 @@ _NETWORK: Final = "nodes"
 
 _KEPT: Final = (
     *("entrypoint", "command", "environment", "working_dir", "hostname", "platform", "tmpfs"),
-    *("user", "group_add", "cap_drop", "secrets", "configs"),
+    *("user", "group_add", "cap_drop", "cap_add", "secrets", "configs"),
     *("healthcheck", "init", "stop_signal", "stop_grace_period"),
     *("cpus", "cpu_period", "cpu_quota", "cpu_shares", "cpuset", "blkio_config", "pids_limit"),
     *("mem_limit", "mem_reservation", "memswap_limit", "shm_size", "ulimits"),
@@ -78,7 +78,9 @@ class RunProject:
         services = set(self._file.section("services")) - {n.name for n in self._nodes.values()}
         settings = {key for each in self._nodes.values() for key in each.service}
         settings -= {*_KEPT, *_REWRITTEN}
+        overrides = self._file.unread_overrides()
         sentences = (
+            ("leaving out the file {}: give it in another --compose to include it", overrides),
             ("leaving out the services {}: the run starts only the initial nodes", services),
             ("leaving out the nodes' settings {}: the run allows only known ones", settings),
             ("leaving out the mounts {}: they cannot be copied", self._mounts.left_out),

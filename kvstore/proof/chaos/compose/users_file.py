@@ -43,6 +43,19 @@ class UsersFile:
 
     path: Path
     content: Settings
+    overrides: Sequence[Path] = ()
+    """The further files that are merged into `content`."""
+
+    def unread_overrides(self) -> list[str]:
+        """Returns the files that `docker compose up` may merge by itself, but `content` lacks."""
+        variables, folder = {**self._dot_env(), **os.environ}, self.path.parent
+        separator = variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep
+        found = [folder / name for name in variables.get("COMPOSE_FILE", "").split(separator)]
+        if self.path.resolve() not in map(Path.resolve, found):
+            is_default = self.path.stem in ("compose", "docker-compose")
+            found = list(folder.glob("*compose.override.y*ml")) if is_default else []
+        read = {each.resolve() for each in (self.path, *self.overrides)}
+        return [str(each) for each in found if each.is_file() and each.resolve() not in read]
 
     def section(self, name: str) -> dict[str, Settings]:
         """Returns the entries of a top-level section, such as `services`."""
@@ -73,21 +86,24 @@ class UsersFile:
         return {}
 
 
-def read_users_file(compose: Sequence[str], path: Path, variables: Mapping[str, str]) -> UsersFile:
-    """Lets `compose` resolve the file at `path`. The `variables` override those of `.env`.
+def read_users_file(
+    compose: Sequence[str], paths: Sequence[Path], variables: Mapping[str, str]
+) -> UsersFile:
+    """Lets `compose` merge the files at `paths`. The `variables` override those of `.env`.
 
-    Raises ConfigurationError if Compose rejects the file.
+    Raises ConfigurationError if Compose rejects a file.
     """
     try:
         printed = run_command(
-            [*compose, "-f", str(path), "config"],
+            [*compose, *(word for path in paths for word in ("-f", str(path))), "config"],
             TIMEOUT_S,
             display_name="docker compose config",
             environment={**os.environ, **variables},
         )
-        return UsersFile(path, parse_config(printed))
+        return UsersFile(paths[0], parse_config(printed), paths[1:])
     except (Unavailable, yaml.YAMLError) as problem:
-        raise ConfigurationError(f"{path} cannot be read: {problem}") from problem
+        names = " with ".join(map(str, paths))
+        raise ConfigurationError(f"{names} cannot be read: {problem}") from problem
 
 
 class _ConfigLoader(yaml.SafeLoader):  # type: ignore[misc]

@@ -226,3 +226,13 @@ def test_only_a_single_node_may_have_an_address_on_loopback():
     nodes = "n1=127.0.0.1:7001,n2=127.0.0.1:7002"
     with pytest.raises(ConfigurationError, match=r"has the peer 127\.0\.0\.1:7001"):
         plan({name: node(name, nodes, network_mode="host") for name in ("n1", "n2")})
+
+
+def test_a_node_gets_back_the_capabilities_that_it_adds():
+    hardened = {"cap_drop": ["ALL"], "cap_add": ["CHOWN", "SETUID"]}
+    assert hardened.items() <= services_of(plan({"n1": node(**hardened)}))["n1"].items()
+
+
+def test_a_file_without_active_services_gets_advice_on_profiles():
+    with pytest.raises(ConfigurationError, match="name those in COMPOSE_PROFILES"):
+        plan({})

@@ -118,3 +118,31 @@ def test_a_cluster_that_never_starts_gets_a_report(command, monkeypatch, docker,
     assert b"trouble: the cluster did not start within " in done.out
     assert (done.out.decode() + done.err).count("containers can be killed") == 1
     assert (tmp_path / "report/report.html").is_file()
+
+
+@pytest.mark.parametrize(
+    ("name", "variables"),
+    [("compose.override.yaml", ""), ("live.yml", "COMPOSE_FILE=compose.yml:live.yml")],
+)
+def test_an_override_is_named_unless_it_is_given(docker, tmp_path, name, variables):
+    (file := tmp_path / "compose.yml").touch()
+    (override := tmp_path / name).touch()
+    (tmp_path / ".env").write_text(variables)
+    (sentence,) = ComposeTarget(file, 1).project.omissions()
+    assert sentence.startswith(f"leaving out the file {override}: ")
+    assert ComposeTarget(file, 1, overrides=[override]).project.omissions() == []
+
+
+def test_all_files_are_read_in_order_and_nodes_that_require_tls_are_refused(command, docker):
+    node = {**NODE, "command": "serve --tls-cert n1.pem"}
+    docker.file.write_text(json.dumps({"services": {"n1": node}}))
+    (override := docker.file.with_name("tls.yml")).touch()
+    done = command("chaos", "--compose", str(docker.file), "--compose", str(override))
+    assert "n1 requires TLS" in done.err
+    assert docker.calls()[-1].endswith(f"-f {docker.file} -f {override} config")
+
+
+def test_nodes_with_optional_tls_are_accepted(docker):
+    node = {**NODE, "command": "serve --tls-cert n1.pem --tls optional"}
+    docker.file.write_text(json.dumps({"services": {"n1": node}}))
+    assert ComposeTarget(docker.file, 1).nodes == ("n1",)
