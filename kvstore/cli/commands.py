@@ -36,13 +36,13 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "watch": ("keys.watch", "Print changes of keys as they happen."),
     "import": (
         "files.transfer",
-        "Put all rows of a JSON, CSV, TSV or Parquet file, or copy a redis:// server.",
+        "Load a JSON, CSV, TSV or Parquet file, or a redis:// server.",
     ),
     "export": ("files.transfer", "Write all keys and values to a file: JSON, CSV, TSV or Parquet."),
     "backup": ("backups.backup", "Write all keys and values of a running cluster to a file."),
     "restore": (
         "backups.backup",
-        "Load a backup into an empty cluster, or put keys back with --replace.",
+        "Load a backup into an empty cluster, or put a prefix back.",
     ),
     "history": ("history.commands", "Show what a key, or the keys with a prefix, held before."),
     "undo": ("history.commands", "Take back the changes of a span of time, and keep later writes."),
@@ -93,12 +93,12 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "inspect": ("process.inspect", "Inspect the data directory of a stopped node."),
     "simulate": (
         "proof.simulate",
-        "Run clusters in simulation, with faults, and check their promises.",
+        "Simulate clusters with faults, and check their promises.",
     ),
-    "chaos": ("proof.chaos", "Break a real cluster while clients use it, and judge what they saw."),
+    "chaos": ("proof.chaos", "Break a real cluster under load, and judge what clients saw."),
     "verify": (
         "proof.verify",
-        "Check a recorded history of requests and responses, of any store.",
+        "Check a recorded history of requests, of any store.",
     ),
     "certs": ("", "Manage TLS certificates."),
     "certs create": (
@@ -173,7 +173,9 @@ HELP_SECTIONS: Final = {
 
 SERVE_COMMAND: Final = "serve"
 """The only command that takes node settings instead of client options such as --endpoints."""
-_ABOUT: Final = "A distributed key-value store: partitioned, replicated, durable, linearizable."
+_ABOUT: Final = """\
+A distributed key-value store: partitioned, replicated, durable, linearizable.
+To try it, run `kvstore local up`, and then `kvstore put greeting hello`."""
 _STANDALONE_OPTIONS: Final = {
     "--version": "Print the version.",
     "--install-completion": "Install tab completion for your shell.",
@@ -181,14 +183,17 @@ _STANDALONE_OPTIONS: Final = {
 }
 _EXIT_CODES: Final = """\
 exit codes:
-  0  done                                  3  unavailable or timed out; nothing was applied
-  1  no: there is no such key, or damage   4  a write may or may not have been applied
-  2  wrong usage, settings or input file   5  refused: a limit or a full queue or disk
-                                           6  a condition of the write does not hold
-                                           7  verify: not decided within its limits
-                                           8  done, but the output could not be written
+  0  done
+  1  no: there is no such key, or damage
+  2  wrong usage, settings or input file
+  3  unavailable or timed out; nothing was applied
+  4  a write may or may not have been applied
+  5  refused: a limit or a full queue or disk
+  6  a condition of the write does not hold
+  7  verify: not decided within its limits
+  8  done, but the output could not be written
 
-With KVSTORE_STRICT=1, a warning, such as of an empty --prefix, becomes exit code 2."""
+With KVSTORE_STRICT=1, a warning becomes exit code 2."""
 
 _ALIASES: Final = {"set": "put", "del": "delete", "ls": "scan", "incr": "increment"}
 """Names from other tools that run a command, and that the help does not list."""

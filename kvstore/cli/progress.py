@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from typing import Final
 
-from kvstore.console.printing import print_message
+from kvstore.console.printing import counted, print_message
 
 ProgressCallback = Callable[[int, int], None]
 """Called with the current position, in the units of the total, and the number of items done."""
@@ -32,7 +32,7 @@ def progress(total: int | None, *, label: str, unit: str = "records") -> Iterato
 
         def line(position: int, count: int) -> None:
             share = f", {position / total:.0%}" if total and position else ""
-            print_message(f"{label}: {count} {unit}{share}")
+            print_message(f"{label}: {counted(count, unit)}{share}")
 
         yield _throttled(line, _LINE_AFTER_S, _LINE_EVERY_S_MAX)
         return

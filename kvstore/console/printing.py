@@ -230,3 +230,8 @@ def _replace_unencodable(problem: UnicodeError) -> tuple[str | bytes, int]:
         for c in characters
     )
     return "".join(plain), problem.end
+
+
+def counted(number: int, plural: str) -> str:
+    """Returns a number with a regular noun, such as "2 keys" or "1 key"."""
+    return f"{number} {plural.removesuffix('s') if number == 1 else plural}"

@@ -77,7 +77,7 @@ def test_an_empty_prefix_deletes_all_keys_only_without_strict_mode(kvstore, monk
     assert "--all" in error_line(refused)
     monkeypatch.setenv("KVSTORE_STRICT", "0")
     warned = kvstore("delete-range", "--prefix", "", "--yes")
-    assert (warned.code, warned.out) == (0, b"deleted 1 keys\n")
+    assert (warned.code, warned.out) == (0, b"deleted 1 key\n")
     assert warned.err.startswith("kvstore: warning: --prefix is empty")
 
 
@@ -89,7 +89,7 @@ def test_all_stands_for_the_empty_prefix(kvstore):
     kvstore("put", "a", "1")
     assert "excludes" in error_line(kvstore("delete-range", "--prefix", "b", "--all", "--yes"))
     assert "needs --yes" in error_line(kvstore("delete-range", "--all"))
-    assert kvstore("delete-range", "--all", "--yes").out == b"deleted 1 keys\n"
+    assert kvstore("delete-range", "--all", "--yes").out == b"deleted 1 key\n"
 
 
 def test_an_unquoted_empty_variable_makes_an_option_take_the_next_one(kvstore):

@@ -131,15 +131,15 @@ def test_long_commands_report_progress_on_standard_error(
     monkeypatch.setattr(progress, "_LINE_AFTER_S", 0.0)
     counted = at_cluster("count")
     assert counted.code == 0
-    reported = re.findall("kvstore: counting: ([0-9]+) records", counted.err)
+    reported = re.findall("kvstore: counting: ([0-9]+) record", counted.err)
     assert reported
     assert max(map(int, reported)) <= int(counted.out)
     rows = tmp_path / "rows.jsonl"
     rows.write_text('{"key": "far/b", "value": "2"}\n')
-    assert "kvstore: importing: 1 records, 100%" in at_cluster("import", str(rows)).err
+    assert "kvstore: importing: 1 record, 100%" in at_cluster("import", str(rows)).err
     with (tmp_path / "scan.txt").open("w") as file, monkeypatch.context() as patched:
         patched.setattr(sys, "stdout", file)
-        assert "kvstore: scanning: 1 records" in at_cluster("scan", "--prefix", "far/").err
+        assert "kvstore: scanning: 1 record" in at_cluster("scan", "--prefix", "far/").err
     assert (tmp_path / "scan.txt").read_text() == "far/a\t1\nfar/b\t2\n"
     assert at_cluster("scan", "--prefix", "far/").err == ""
 

@@ -42,7 +42,7 @@ def add_user_add(parser: Parser) -> None:
 
 def _add(options: Options, args: Namespace) -> None:
     user = args.user
-    apply_access_change(options, lambda users: users.add(user), f"user {user} exists", user=user)
+    apply_access_change(options, lambda users: users.add(user), f"added user {user}", user=user)
 
 
 def add_remove(parser: Parser) -> None:

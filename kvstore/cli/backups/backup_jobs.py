@@ -30,7 +30,7 @@ from kvstore.client.admin.backup import (
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.backup import SectionEnd, SectionStart
-from kvstore.console.printing import print_message, reporting_applied_write
+from kvstore.console.printing import counted, print_message, reporting_applied_write
 from kvstore.datatools.archive.locations import Location, open_store, split_url
 from kvstore.datatools.archive.recorder import Recorder, Schedule
 from kvstore.datatools.archive.store import Store
@@ -56,8 +56,8 @@ def back_up(options: Options, args: Namespace) -> None:
     elapsed_s = time.monotonic() - started_s
     rate = size / (1 << 20) / elapsed_s if elapsed_s > 0 else 0.0
     line = (
-        f"backed up {footer.records} records, {format_mib(size)}, in {elapsed_s:.1f} s ({rate:.1f}"
-        f" MiB/s): {describe_scope(header)}"
+        f"backed up {counted(footer.records, 'records')}, {format_mib(size)}, in {elapsed_s:.1f}"
+        f" s ({rate:.1f} MiB/s): {describe_scope(header)}"
     )
     if isinstance(file, Path) and is_standard_output(file):
         print_message(line)

@@ -36,7 +36,13 @@ from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.text import to_json
-from kvstore.console.printing import json_line, print_message, reporting_applied_write, shortened
+from kvstore.console.printing import (
+    counted,
+    json_line,
+    print_message,
+    reporting_applied_write,
+    shortened,
+)
 from kvstore.datatools.archive.locations import open_store
 from kvstore.datatools.archive.repair import Repair, find_marks
 from kvstore.datatools.bulk.rows import Row
@@ -99,10 +105,10 @@ def _run_check(options: Options, file: Path, args: Namespace) -> int:
         "contents_hash": hex_hash(contents.hash),
     }
     line = (
-        f"{args.file} is intact: {contents.records} records of {reader.header.partitions}"
-        f" partitions of cluster {reader.header.cluster_id}, taken {described['taken']},"
-        f" {format_mib(reader.size_bytes)}, contents {hex_hash(contents.hash)};"
-        f" {describe_scope(reader.header)}"
+        f"{args.file} is intact: {counted(contents.records, 'records')} of"
+        f" {reader.header.partitions} partitions of cluster {reader.header.cluster_id},"
+        f" taken {described['taken']}, {format_mib(reader.size_bytes)},"
+        f" contents {hex_hash(contents.hash)}; {describe_scope(reader.header)}"
     )
     options.show(result, line, described)
     return ExitCode.DONE
@@ -162,9 +168,9 @@ def _restore(options: Options, source: Source, args: Namespace) -> int:
     records, contents_hash = contents.records, hex_hash(contents.hash)
     if found is not None and not found.matches_after_expiry(contents):
         print_message(
-            f"read back {found.records} records, contents {hex_hash(found.hash)}, and {args.file}"
-            f" has {records}, contents {contents_hash}: somebody else writes to the cluster, or"
-            " this is a bug"
+            f"read back {counted(found.records, 'records')}, contents {hex_hash(found.hash)},"
+            f" and {args.file} has {records}, contents {contents_hash}: somebody else writes"
+            " to the cluster, or this is a bug"
         )
         return ExitCode.NO
     took, seconds = describe_speed(put, time.monotonic() - started_s)
@@ -174,7 +180,7 @@ def _restore(options: Options, source: Source, args: Namespace) -> int:
     more = {"contents_hash": contents_hash, "verified": args.verify, **added._asdict()}
     users = f"; added {added}" if any(added) else ""
     with reporting_applied_write():
-        options.show(result, f"restored {put} records {took}{there}{same}{users}", more)
+        options.show(result, f"restored {counted(put, 'records')} {took}{there}{same}{users}", more)
     return ExitCode.DONE
 
 
@@ -220,8 +226,8 @@ async def _load_rows(
                 await importer.run(client)
         except BaseException:
             print_message(
-                f"{importer.done} records had been put when the restore ended: to resume, kvstore"
-                f" restore --resume {source.arguments}{connection_options(args)}"
+                f"{counted(importer.done, 'records')} had been put when the restore ended: to"
+                f" resume, kvstore restore --resume {source.arguments}{connection_options(args)}"
                 + " --accept-old-fences"
                 * args.accept_old_fences
             )
@@ -337,8 +343,8 @@ async def chunks_present(client: AsyncClient, path: Path) -> frozenset[bytes]:
     cluster_keys = await client.count()
     if cluster_keys > found:  # fewer keys are fine: some may have expired meanwhile
         raise InvalidArgument(
-            f"the cluster has {cluster_keys} keys, and {found} of them are in {path}: it holds"
-            " more than an earlier restore of this file has left"
+            f"the cluster has {counted(cluster_keys, 'keys')}, and {found} of them are in"
+            f" {path}: it holds more than an earlier restore of this file has left"
         )
     return frozenset(complete)
 

@@ -13,7 +13,7 @@ from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.codec.text import to_cell
-from kvstore.console.printing import print_message, reporting_applied_write, write_line
+from kvstore.console.printing import counted, print_message, reporting_applied_write, write_line
 from kvstore.datatools.from_redis.address import RedisAddress
 from kvstore.datatools.from_redis.copier import DatabaseCopier, Mode
 from kvstore.datatools.from_redis.deletions import Deletions
@@ -43,7 +43,9 @@ def import_redis(options: Options, address: RedisAddress, prefix: bytes, mode: M
         ) from problem
     except (KVStoreError, KeyboardInterrupt, SystemExit):
         if tally.copied:
-            print_message(f"{tally.copied} keys had been copied; the same command resumes")
+            print_message(
+                f"{counted(tally.copied, 'keys')} had been copied; the same command resumes"
+            )
         raise
     counts = {"equal": tally.unchanged, "different": tally.listed}
     if not verify:

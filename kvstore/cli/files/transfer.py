@@ -15,7 +15,7 @@ from kvstore.cli.files.import_rules import IMPORT_RULES
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.progress import progress
-from kvstore.console.printing import print_message, reporting_applied_write
+from kvstore.console.printing import counted, print_message, reporting_applied_write
 from kvstore.errors import ConfigurationError, KVStoreError
 
 if TYPE_CHECKING:
@@ -230,10 +230,12 @@ def _import_file(options: Options, args: Namespace) -> None:
                 options.run_transfer(importer.run)
             except (KVStoreError, OSError, KeyboardInterrupt):
                 if importer.done:
-                    print_message(f"{importer.done} records had been put when the import ended")
+                    print_message(
+                        f"{counted(importer.done, 'records')} had been put when the import ended"
+                    )
                 raise
     took, seconds = describe_speed(importer.done, time.monotonic() - started_s)
-    line = f"imported {importer.done} records {took}"
+    line = f"imported {counted(importer.done, 'records')} {took}"
     with reporting_applied_write():
         options.show({"records": importer.done, **seconds}, line)
 
@@ -262,7 +264,7 @@ def _export(options: Options, args: Namespace) -> None:
         options.run_transfer(lambda client: exporter.run(client, requires_snapshot=args.snapshot))
     count = exporter.done
     took, seconds = describe_speed(count, time.monotonic() - started_s)
-    line = f"exported {count} records {took}"
+    line = f"exported {counted(count, 'records')} {took}"
     if is_standard_output(file):
         print_message(line)
     else:

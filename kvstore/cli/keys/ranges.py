@@ -23,6 +23,7 @@ from kvstore.codec.scan import prefix_end
 from kvstore.codec.text import to_json
 from kvstore.console.mistakes import warn
 from kvstore.console.printing import (
+    counted,
     json_line,
     print_message,
     reporting_applied_write,
@@ -301,7 +302,7 @@ def _count(options: Options, args: Namespace) -> None:
         found = receipts.run(
             options,
             lambda client: client.count(
-                **span, receipts=receipts.collected, progress=lambda counted: advance(0, counted)
+                **span, receipts=receipts.collected, progress=lambda so_far: advance(0, so_far)
             ),
             in_json=False,
         )
@@ -349,10 +350,12 @@ def _delete_range(options: Options, args: Namespace) -> int:
         except (KVStoreError, KeyboardInterrupt) as problem:
             # An invalid request has deleted nothing.
             if deleted_so_far or not isinstance(problem, ConfigurationError | InvalidArgument):
-                print_message(f"at least {deleted_so_far} keys had been deleted when it ended")
+                print_message(
+                    f"at least {counted(deleted_so_far, 'keys')} had been deleted when it ended"
+                )
             raise
     with reporting_applied_write():
-        options.show({"deleted": deleted}, f"deleted {deleted} keys")
+        options.show({"deleted": deleted}, f"deleted {counted(deleted, 'keys')}")
     warn_if_glob_prefix(args, deleted)
     return ExitCode.DONE
 

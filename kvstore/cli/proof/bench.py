@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output, write_rows
 from kvstore.cli.parser import Parser, bounded, duration, integer, number
 from kvstore.cli.progress import progress
-from kvstore.console.printing import print_message, write_json, write_line, write_table
+from kvstore.console.printing import counted, print_message, write_json, write_line, write_table
 from kvstore.errors import ConfigurationError
 from kvstore.parsing.values import parse_size
 
@@ -190,7 +190,10 @@ def _bench(options: Options, args: Namespace) -> None:
             f"{workload.name}: {outcome.operations_per_s:,.0f} operations/s,"
             f" {_describe_callers(plan)}"
         )
-        note = f"{plan.value_bytes}-byte values, {plan.keys} keys, seed {plan.seed}; latency"
+        note = (
+            f"{plan.value_bytes}-byte values, {counted(plan.keys, 'keys')}, seed {plan.seed};"
+            f" latency"
+        )
         args.plot.write_text(
             plot(title, f"{note} {_describe_latency_start(plan)}", outcome), encoding="utf-8"
         )
@@ -204,7 +207,7 @@ async def _run_load(options: Options, client: AsyncClient, plan: LoadPlan) -> Lo
 
     await client.cluster_map()  # fail early if the cluster is unreachable
     if plan.workload.needs_preload:
-        print_message(f"putting {plan.keys} keys first")
+        print_message(f"putting {counted(plan.keys, 'keys')} first")
         await preload_keys(client, plan)
     total_ms = int(1000 * (plan.warm_up_s + plan.seconds))
     began_s = time.monotonic()

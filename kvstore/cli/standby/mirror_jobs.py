@@ -19,7 +19,7 @@ from kvstore.cli.standby.overwrite import confirm_overwrite
 from kvstore.client import AsyncClient
 from kvstore.client.admin.read_only import read_only_prefixes
 from kvstore.codec.text import to_json
-from kvstore.console.printing import print_message, shortened
+from kvstore.console.printing import counted, print_message, shortened
 from kvstore.datatools.mirror.compare import compare
 from kvstore.datatools.mirror.mirror import Mirror, MirrorStatus
 from kvstore.errors import Unavailable
@@ -115,7 +115,7 @@ async def verify_mirror(
     lines.append(
         f"the clusters differ in {different} {keys}; the source has {found.keys}"
         if different
-        else f"both clusters are equal: {found.keys} keys"
+        else f"both clusters are equal: {counted(found.keys, 'keys')}"
     )
     examples = [{"key": to_json(key), "difference": difference} for key, difference in shown]
     result = {"equal": not different, "keys": found.keys, "different": different}

@@ -27,7 +27,7 @@ _P99_SAMPLES_MIN: Final = 100
 """With fewer samples, the p99 is simply the highest."""
 
 _HEADLINES: Final = {
-    Verdict.FINE: "Every promise was kept",
+    Verdict.FINE: "Every checked promise was kept",
     Verdict.VIOLATION: "A promise was broken",
     Verdict.TROUBLE: "The run ended in trouble",
     Verdict.UNDECIDED: "Undecided",

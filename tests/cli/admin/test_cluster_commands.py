@@ -232,7 +232,7 @@ def test_an_invalid_line_aborts_an_import_after_the_earlier_rows_are_written(
     finished = at_cluster("import", str(source))
     assert finished.code == 2
     done, wrong = finished.err.splitlines()
-    assert done == "kvstore: 1 records had been put when the import ended"
+    assert done == "kvstore: 1 record had been put when the import ended"
     assert wrong.startswith(f"kvstore: {source}, line 2: the row has key, not key and value")
     assert at_cluster("get", "wrong/1").out == b"1"
 

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.process
 def test_users_and_roles_are_created_listed_and_removed(at_cluster: Command) -> None:
     made = at_cluster("role", "set", "cli-app", "--read", "cli/", "--read-all", "--write", "cli/")
     assert made.err == "kvstore: role cli-app may read cli/… (all) and write cli/…\n"
-    assert at_cluster("user", "add", "cli-ann").err == "kvstore: user cli-ann exists\n"
+    assert at_cluster("user", "add", "cli-ann").err == "kvstore: added user cli-ann\n"
     assert at_cluster("user", "grant", "cli-ann", "cli-app").code == 0
     first = at_cluster("user", "token", "cli-ann").out.decode().strip()
     second = json.loads(at_cluster("user", "token", "cli-ann", "--output", "json").out)["token"]

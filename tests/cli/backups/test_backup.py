@@ -223,7 +223,7 @@ def test_a_restore_refuses_a_cluster_that_is_not_empty(
     assert error_line(finished).startswith("the cluster is not empty: it has key mine;")
     finished = command("restore", str(some_backup), "--resume", *at(empty))
     assert finished.code == 5
-    assert "the cluster has 1 keys, and 0 of them are in" in error_line(finished)
+    assert "the cluster has 1 key, and 0 of them are in" in error_line(finished)
     assert data_of(empty) == {b"mine": b"1"}
 
 
@@ -326,7 +326,7 @@ def test_a_failed_restore_says_how_to_resume(
         finished = command("restore", str(some_backup), *at(empty))
     assert finished.code == 3
     assert finished.err.splitlines() == [
-        "kvstore: 1 records had been put when the restore ended: to resume, kvstore restore"
+        "kvstore: 1 record had been put when the restore ended: to resume, kvstore restore"
         f" --resume {some_backup} --endpoints {empty.endpoints}",
         "kvstore: no majority",
     ]

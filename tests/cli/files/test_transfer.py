@@ -97,7 +97,7 @@ def test_an_export_to_stdout_prints_its_summary_to_stderr(
         kv.put("standard/a", "1")
     finished = at_cluster("export", "-", "--prefix", "standard/")
     assert finished.out == b'{"key": "standard/a", "value": "1"}\n'
-    assert finished.err.startswith("kvstore: exported 1 records in ")
+    assert finished.err.startswith("kvstore: exported 1 record in ")
 
 
 @pytest.mark.parametrize("name", ["export", "backup"])

@@ -49,7 +49,7 @@ def titles(page: Page, class_: str) -> list[str]:
 
 
 def test_the_verdict_is_the_first_heading(good: Path, bad: Path) -> None:
-    assert read_page(good).headings[0] == "Every promise was kept"
+    assert read_page(good).headings[0] == "Every checked promise was kept"
     assert ("h1", "data-verdict", "fine") in read_page(good).attributes
     assert read_page(bad).headings[0] == "A promise was broken"
     assert ("header", "class", "violation") in read_page(bad).attributes
