@@ -212,6 +212,8 @@ class Rounds(HostPart):
             self.parts.feeds.on_applied(replica)
         if replica.core.has_ready:
             self._scheduler.mark_dirty(replica)
+        if replica.waiting_writes and not self.pipeline.is_busy:
+            self._scheduler.schedule()  # a new leader holds writes until it has caught up
 
     def _on_snapshot_installed(self, replica: Replica) -> None:
         """Discards the queued entries that an installed snapshot supersedes, and notifies waiting

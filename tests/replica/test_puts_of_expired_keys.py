@@ -8,6 +8,7 @@ from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import decode_record
 from kvstore.replica import expiry
+from kvstore.replica.requests import SectionStatus
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
 from tests.storage.apply.partition import put
 
@@ -61,3 +62,15 @@ def test_a_put_beside_expired_keys_continues_a_live_key_with_one_log_entry(world
     before = world.replica.core.last_index
     world.do(put(KEY, b"new"))
     assert (version(world), world.replica.core.last_index) == (2, before + 1)
+
+
+def test_a_new_leader_proposes_a_held_put_as_soon_as_it_has_applied_earlier_terms(world):
+    successor = world.members[world.follower].host.replicas[GROUP]
+    world.send(put(KEY, b"old"))
+    world.host.transfer_leadership(GROUP, world.follower)
+    while not successor.is_leader:
+        world.soon.popleft()()
+    world.isolate(world.leader)  # its acknowledgement would start another round
+    written = world.write(GROUP, command_of(put(KEY, b"new")), world.follower)
+    world.run()
+    assert written.status is SectionStatus.OK
