@@ -33,7 +33,7 @@ DELAY_S_MIN: Final = 0.05
 """A shorter delay counts as none."""
 CALM_S: Final = 1.0
 """An overload ends once the delay has been below OVERLOAD_S this long, or below TARGET_S_MIN while
-clients wait."""
+clients wait. The delay of overloaded peers then counts too, because their leaders may move here."""
 REQUEST_S_MAX: Final = 5.0
 """The longest wait of one request for tickets. A client with more time then asks again."""
 _TURNS_PER_CALL_MIN: Final = 4
@@ -165,12 +165,16 @@ class TicketRate:
         elif error < 1 or (has_waiters and self._window < window_max):
             self._window *= error ** (_GAIN_PER_S * step_s)
         self._window = max(_WINDOW_MIN, keys / _KEYS_PER_TICKET, self._window)
-        if own_s > OVERLOAD_S or (has_waiters and own_s >= TARGET_S_MIN):
+        if own_s > OVERLOAD_S or (has_waiters and delay_s >= TARGET_S_MIN):
             self._calm_from_s = now_s + CALM_S
         self.is_overloaded = now_s < self._calm_from_s
         per_s = self._window / max(delay_s, self._target_s / _ERROR_MAX)
         saved_max = _DELAYS_PER_WORK * self._window if self.is_overloaded else 0.0
         self._available = min(saved_max, self._available) + per_s * step_s
+
+    def is_crowded(self, requests: int) -> bool:
+        """Returns whether more `requests` wait than can get tickets in the next few delays."""
+        return requests > _DELAYS_PER_WORK * max(self._window, _GRANTS_PER_WINDOW)
 
     def take(self, wanted: int, work_s: float) -> int:
         """Returns how many of `wanted` tickets a client gets now.

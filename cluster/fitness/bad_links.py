@@ -124,5 +124,7 @@ def is_gathered_on(cluster_map: ClusterMap, node: ReplicaId) -> bool:
     then leads however far away the others are."""
     if cluster_map.gathered_on:  # recorded from feature level 4 on
         return node in cluster_map.replicas_named(cluster_map.gathered_on)
-    held = [cluster_map.partitions[partition] for partition in cluster_map.partitions_of(node)]
-    return len(held) > 1 and all(info.preferred_leader == node or info.is_moving for info in held)
+    infos, held = cluster_map.partitions, cluster_map.partitions_of(node)
+    return len(held) > 1 and all(
+        infos[each].preferred_leader == node or infos[each].is_moving for each in held
+    )

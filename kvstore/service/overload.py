@@ -51,7 +51,7 @@ class OverloadControl:
         """The small `Batch` calls so far."""
         self.delay_ms = 0
         """The delay to report: 0 for none, and never 0 while the node is overloaded."""
-        self.is_overloaded = False
+        self.is_overloaded = self.is_crowded = False
 
     def tick(self, now_s: float, lag_s: float) -> None:
         """Judges the load at a tick that is `lag_s` late, and issues the tickets that are due."""
@@ -90,6 +90,7 @@ class OverloadControl:
                 self._announce_from_s = now_s + ANNOUNCE_EVERY_S
                 self._announce(self.delay_ms)
         self._issue()
+        self.is_crowded = self._rate.is_crowded(len(self._urgent))
         self._expire(now_s)
 
     def ask(self, wanted: int, work_s: float, timeout_s: float) -> asyncio.Future[int]:

@@ -122,7 +122,7 @@ class Dispatcher:
         self.refresher = MapRefresher(self.connections, self._addresses, self._on_map, random)
         self.indexes = KnownIndexes(self.routing, self.refresher, self.loop)
         self.delays = self.connections.delays
-        self.tickets = Tickets(self.routing, self.connections, random)
+        self.tickets = Tickets(self.routing, self.connections, self.refresher, random)
         self._awaiting_index: set[WriteQueue] = set()
         self.sent_write: tuple[bytes, int] | None = None
         """The arguments of `WriteSession.resume`, if the client's first write is such a retry."""

@@ -198,8 +198,6 @@ class Hedging(SlowCallHandler):
             if has_moved and section not in call.resent and not section.is_abandoned:
                 call.resent += (section,)
                 self._connection.is_silent = True
-                silent_since_s = self._loop.time() - SLOW_S
-                self._connection.delays.forget_if_silent(self._connection.address, silent_since_s)
                 queue.requeue_in_flight(
                     section, f"{self._lane.name} had the write and does not lead any more"
                 )

@@ -460,7 +460,9 @@ class Lane:
         delay_ms = response.delay_ms
         if response.is_overloaded:  # the node can only guess how long a request waits to be read
             delay_ms = max(delay_ms, min(int(1000 * took_s), 2 * delay_ms))
-        self._delays.record(self.node.address, delay_ms, response.is_overloaded)
+        self._delays.record(
+            self.node.address, delay_ms, response.is_overloaded, response.is_crowded
+        )
 
     def _build_request(self, parts: CallSections) -> kv_pb2.BatchRequest:
         partitions: list[PartitionId] = []
@@ -497,8 +499,7 @@ class Lane:
     # --- connecting
 
     async def _connect(self) -> None:
-        others = self._delays.without((self.node.address,))
-        slow_s = 0.0 if self.connection.is_silent else others.timer_s(SLOW_S)
+        slow_s = 0.0 if self.connection.is_silent else self._delays.timer_s(SLOW_S)
         timer = self._loop.call_later(slow_s, self.hedging.on_slow_connection)
         try:
             connected = await self.connection.connected(self._delays.timer_s(CONNECT_TIMEOUT_S))
@@ -529,12 +530,9 @@ class Lane:
         return self._delays.retry_timer_s(usual_s, self.node.address, call.ends_s - call.started_s)
 
     def _slow_after_s(self, usual_s: float, call: BatchRpc) -> float:
-        """Returns when to ask the other nodes whether they now lead the partitions of `call`.
-
-        Only their delays lengthen `usual_s`, because this node may have hung since its last report.
-        """
-        others = self._delays.without((self.node.address,))
-        return others.retry_timer_s(usual_s, "", call.ends_s - call.started_s)
+        """Returns when to look for new leaders for `call`, if that is `usual_s` without a delay."""
+        timer_s, timeout_s = self.stretched_s(usual_s, call), call.ends_s - call.started_s
+        return self._delays.failover_timer_s(timer_s, (self.node.address,), timeout_s)
 
     def _schedule_check(self) -> None:
         """Sets the timer for the calls in flight, unless the timer fires early enough.

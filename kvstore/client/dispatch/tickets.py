@@ -7,8 +7,9 @@ and neither does a call that ends work or keeps it alive.
 
 Work that is served in time *earns* its client a ticket, as an acknowledgement lets TCP send the
 next packet. So a client keeps as much work going as is being served, whatever a node reports, and
-nodes ration only the increase. A refusal shows that there is more work than that. For some seconds
-after one, waiters get earned tickets only while the delay is short.
+nodes ration only the increase. If there is evidently more work than that, tickets are earned only
+while the delay is short. The evidence is a recent refusal with further work waiting, or a node at
+which a crowd of clients waits, each of which sees too little to notice.
 
 The tasks of a client share one request to each node, and get their tickets in order of arrival.
 
@@ -30,6 +31,8 @@ from kvstore.client.dispatch.lane import batch_request
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.transport.channel import BATCH
 from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.map_refresh import MapRefresher
+from kvstore.client.transport.node_delays import FAILOVER_S
 from kvstore.client.transport.retry import closed_error
 from kvstore.cluster.errors import OVERLOADED
 from kvstore.cluster.overload import OVERLOAD_S, REQUEST_S_MAX
@@ -42,7 +45,8 @@ WORK_SHARE: Final = 0.6
 """Work stops waiting when it has WORK_S left, or this share of its time if that is less."""
 WAITERS_MAX: Final = 100_000
 """The most calls of one client that wait for one node. Further ones are refused at once."""
-_RESPONSE_S: Final = 1.0
+_INQUIRY_WAITERS_MIN: Final = 6
+"""A client with fewer waiters may be one of hundreds, whose map refreshes would add to the load."""
 _TRANSIT_S_MIN: Final = 0.2
 _PAUSE_S: Final = 2.0
 _PAUSES: Final = (0.6, 2.0)
@@ -54,7 +58,10 @@ _ASK: Final = BATCH.slow()
 class Tickets:
     """The calls of one client that wait for tickets."""
 
-    def __init__(self, routing: Routing, connections: ConnectionPool, random: Random) -> None:
+    def __init__(
+        self, routing: Routing, connections: ConnectionPool, refresher: MapRefresher, random: Random
+    ) -> None:
+        self._refresher = refresher
         self._random = random
         self._routing = routing
         self._connections = connections
@@ -65,8 +72,6 @@ class Tickets:
         self._work_s = WORK_S
         """The time that the latest waiter keeps for its work."""
         self._requests: dict[str, asyncio.Task[None]] = {}
-        self._due_s: dict[str, float] = {}
-        """By address, when the node must respond to the request in flight."""
         self._earned: deque[tuple[float, Sequence[int]]] = deque(maxlen=WAITERS_MAX)
         """When each earned ticket expires, and the partitions of the work that earned it."""
         self._refused_s = -inf
@@ -86,13 +91,18 @@ class Tickets:
         if now_s >= deadline_s or min(took_s, self._delays.timer_s(0.0)) > usual_timeout_s:
             return
         queues = [each for each in self._waiters.values() if each]
-        if queues and now_s < self._refused_s + WORK_S and self._delays.delay_s() > OVERLOAD_S:
+        if self._has_excess() and self._delays.delay_s() > OVERLOAD_S:
             return
         wait_s = (1 - WORK_SHARE) * min(timeout_s, usual_timeout_s)
         earned.append((now_s + took_s + wait_s, partitions))
         if queues and self._spend():
             most_urgent = min(queues, key=lambda waiters: next(iter(waiters.values())))
             _release(most_urgent, 1, has_ticket=True)
+
+    def _has_excess(self) -> bool:
+        """Returns whether there is evidently more work than the cluster can serve."""
+        has_just_refused = self._loop.time() < self._refused_s + WORK_S
+        return (has_just_refused and any(self._waiters.values())) or self._delays.is_crowded()
 
     def _spend(self) -> bool:
         """Spends a ticket that was earned at an overloaded node. Returns False if there is none."""
@@ -104,7 +114,12 @@ class Tickets:
         return False
 
     def reconsider(self) -> None:
-        """Makes all waiters choose their node again, after a change of leaders or of overloads."""
+        """Makes all waiters choose their node again, after a change of leaders or of overloads.
+
+        Does nothing if there is too much work, because the waiters would overload any node.
+        """
+        if self._has_excess():
+            return
         for waiters in self._waiters.values():
             _release(waiters, len(waiters), has_ticket=False)
 
@@ -148,10 +163,6 @@ class Tickets:
             async with asyncio.timeout_at(until_s):
                 return await ticket
         except TimeoutError:
-            # A node that does not respond may have hung. The work's own calls find out.
-            is_overdue = self._due_s.get(address, inf) < until_s
-            if is_overdue and not self._delays.without((address,)).overloaded():
-                return True
             self._refused_s = until_s
             raise overloaded_error(node) from None
         finally:
@@ -192,8 +203,9 @@ class Tickets:
         request = batch_request(self._routing, 0, [], [])
         request.tickets_wanted, request.ticket_wait_ms = wanted, round(1000 * wait_s)
         request.work_ms = round(1000 * self._work_s)
-        timeout_s = wait_s + self._delays.timer_s(_RESPONSE_S)
-        self._due_s[address] = self._loop.time() + wait_s
+        timeout_s = wait_s + self._delays.timer_s(FAILOVER_S)
+        inquiry_s = self._delays.failover_timer_s(timeout_s, (address,), 0.0)
+        inquiry = self._loop.call_later(inquiry_s, self._look_for_leaders, address)
         try:
             response = await self._connections.to(address).call(_ASK, request, timeout_s)
         except CallFailed:
@@ -201,9 +213,14 @@ class Tickets:
             self._delays.record(address, 0, False)
             return 0
         finally:
-            del self._due_s[address]
-        self._delays.record(address, response.delay_ms, response.is_overloaded)
+            inquiry.cancel()
+        self._delays.record(address, response.delay_ms, response.is_overloaded, response.is_crowded)
         return response.tickets
+
+    def _look_for_leaders(self, address: str) -> None:
+        """Asks the other nodes whether they have replaced the silent node at `address`."""
+        if len(self._waiters[address]) >= _INQUIRY_WAITERS_MIN:
+            self._refresher.request(address)
 
 
 def _release(waiters: dict[asyncio.Future[bool], float], count: int, *, has_ticket: bool) -> None:

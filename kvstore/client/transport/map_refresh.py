@@ -146,17 +146,19 @@ class MapRefresher:
         await asyncio.sleep(max(0.0, self._not_before_s - loop.time()))
         self.refusal = None
         fetches = [partial(self._fetch_from, address) for address in self._candidates()]
-        delays = self._delays.without(self._avoid)  # an avoided node may have hung
-        is_adopted = await any_succeeds(fetches, delays.timer_s(STAGGER_S))
-        delays = self._delays.without(self._avoid)
-        self._avoid.clear()
-        self._prefer.clear()
+        is_adopted = await any_succeeds(fetches, self._stretched_s(STAGGER_S))
         self._failures = 0 if is_adopted else self._failures + 1
         pause_s = self._interval_s
         if self._failures:
             pause_s = min(BACKOFF_S_MAX, pause_s + backoff_s(self._failures, self._random))
-        self._not_before_s = loop.time() + delays.timer_s(pause_s)
+        self._not_before_s = loop.time() + self._stretched_s(pause_s)
+        self._avoid.clear()
+        self._prefer.clear()
         return is_adopted
+
+    def _stretched_s(self, usual_s: float) -> float:
+        timer_s = self._delays.timer_s(usual_s)
+        return max(usual_s, self._delays.failover_timer_s(timer_s, self._avoid, 0.0))
 
     def _candidates(self) -> list[str]:
         """Returns all addresses in random order, with the least promising ones last."""

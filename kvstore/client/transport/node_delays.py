@@ -5,9 +5,9 @@ failure grow with that delay, because their map refreshes, hedges and new connec
 the node down further. Without such reports, the timers keep their usual times, so that a failover
 takes no longer.
 
-A node may hang just after its report. So that report does not postpone asking the other nodes for
-new leaders, and it ends once a new leader replaces the silent node. Silence alone ends no report:
-with hundreds of clients, each hears nothing from an overloaded node for seconds.
+A node may hang just after its report. So that report postpones the search for new leaders by about
+half a timeout at most. Searching sooner, or ending the report of a silent node, would let the many
+clients of one hot node overload all the others.
 """
 
 from __future__ import annotations
@@ -22,11 +22,14 @@ REPORT_S_MAX: Final = 15.0
 """A report holds for this long, unless a newer response of the node replaces it."""
 _DELAYS_PER_TIMER: Final = 3
 _OVERLOAD_TIMER_S: Final = 2.5
+FAILOVER_S: Final = 1.2
+"""The other nodes have replaced a hung leader after about this long."""
 
 
 class _Report(NamedTuple):
     delay_s: float
     is_overloaded: bool
+    is_crowded: bool
     until_s: float
 
 
@@ -40,7 +43,9 @@ class NodeDelays:
         self.on_overload_end: Callable[[], object] = int
         """Called when a node no longer counts as overloaded."""
 
-    def record(self, address: str, delay_ms: int, is_overloaded: bool) -> None:
+    def record(
+        self, address: str, delay_ms: int, is_overloaded: bool, is_crowded: bool = False
+    ) -> None:
         """Records what a response of the node at `address` has said."""
         now_s = self._now_s()
         if delay_ms or self.reports:
@@ -50,22 +55,13 @@ class NodeDelays:
                 if at != address and each.until_s > now_s
             }
             if delay_ms:
-                reports[address] = _Report(delay_ms / 1000, is_overloaded, now_s + REPORT_S_MAX)
+                reports[address] = _Report(
+                    delay_ms / 1000, is_overloaded, is_crowded, now_s + REPORT_S_MAX
+                )
             before = self.reports.get(address)
             self.reports = reports  # other threads may be reading the former dict
             if before is not None and before.is_overloaded and not (delay_ms and is_overloaded):
                 self.on_overload_end()
-
-    def forget_if_silent(self, address: str, since_s: float) -> None:
-        """Drops the report of the node at `address`, unless that report came after `since_s`."""
-        if address in self.reports and self.reports[address].until_s <= since_s + REPORT_S_MAX:
-            self.record(address, 0, False)
-
-    def without(self, addresses: Container[str]) -> NodeDelays:
-        """Returns the reports of the nodes that are not at `addresses`."""
-        others = NodeDelays(self._now_s)
-        others.reports = {at: each for at, each in self.reports.items() if at not in addresses}
-        return others
 
     def of_peer(self, address: str) -> PeerDelay:
         """Returns what a connection to the node at `address` needs."""
@@ -82,6 +78,11 @@ class NodeDelays:
             for address, each in self.reports.items()
             if each.is_overloaded and each.until_s > now_s
         }
+
+    def is_crowded(self) -> bool:
+        """Returns whether a node has said that more clients wait than can get a ticket in time."""
+        now_s = self._now_s()
+        return any(each.is_crowded and each.until_s > now_s for each in self.reports.values())
 
     def delay_s(self, address: str = "") -> float:
         """Returns the delay of the node at `address`, or else the longest delay of any node.
@@ -108,6 +109,21 @@ class NodeDelays:
         if self.reports and self.overloaded():
             return max(timer_s, min(timeout_s / 2, _OVERLOAD_TIMER_S))
         return max(usual_s, min(timer_s, timeout_s / 3))
+
+    def failover_timer_s(self, timer_s: float, suspects: Container[str], timeout_s: float) -> float:
+        """Returns when to ask other nodes about the leaders at the addresses `suspects`.
+
+        That is after `timer_s`. If only the suspects are overloaded, they may have hung since, so
+        a call with `timeout_s` keeps half of that time for a new leader.
+        """
+        overloaded = self.overloaded()
+        if (
+            overloaded
+            and all(address in suspects for address in overloaded)
+            and not self.is_crowded()
+        ):
+            return min(timer_s, max(FAILOVER_S, timeout_s / 2))
+        return timer_s
 
     def note(self, address: str) -> str:
         """Returns what an error adds to the `address` of a node, if the cluster is overloaded."""

@@ -414,6 +414,8 @@ class TxnState:
         if dispatcher is None or not dispatcher.delays.reports:
             return
         partitions = dispatcher.partitions_of(self.used_keys[:SLICE_KEYS])
+        if len(partitions) == 1 and not (self._read_set or self._ranges):
+            return  # a single write needs no ticket
         earning = partitions, self._deadline.end_s, self._core.checked_timeout_s(self._timeout_s)
         if self.thread.is_current:
             with suppress(RuntimeError):  # another thread has closed the client

@@ -130,5 +130,6 @@ def with_news(
         response.map.CopyFrom(newer)
     if this_node.overload.delay_ms:
         response.delay_ms = this_node.overload.delay_ms
+        response.is_crowded = this_node.overload.is_crowded
         response.is_overloaded = this_node.overload.is_overloaded
     return response

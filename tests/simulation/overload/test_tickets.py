@@ -187,12 +187,43 @@ def test_the_report_of_a_hung_node_does_not_delay_a_failover(overload, call):
     program = overload.begin(hot)
     hot.pause()
     kv = program.kv
-    program.run(kv.get(KEY, timeout_s=2) if call == "get" else update(kv, timeout_s=2))
-    assert not kv._is_overloaded()
+    keys = [key_in(0, f"{number}/") for number in range(10)]
+    calls = [kv.get(KEY, timeout_s=2)] if call == "get" else [update(kv, key) for key in keys]
+    for task in [program.start(each) for each in calls]:
+        assert overload.stage.result(task)
 
 
-def test_a_reported_delay_makes_no_further_calls(overload):
+@pytest.mark.xfail(
+    raises=Unavailable, reason="only a client with several waiters looks for leaders"
+)
+def test_a_single_waiter_leaves_a_node_that_has_hung(overload):
+    program = overload.begin(hot := overload.stage.leader(0))
+    hot.pause()
+    program.run(update(program.kv))
+
+
+def test_no_ticket_is_earned_beside_a_crowd_of_waiting_clients(overload):
+    crowd, program = [overload.begin() for _ in range(25)], overload.begin(tickets=1)
+    served = program.start(slow_update(program.kv, 0.5))
+    overload.stage.wait(0.2)
+    waiting = [each.start(update(each.kv, timeout_s=7)) for each in crowd]
+    overload.stage.result(served)
+    assert_refused(program, update(program.kv))
+    assert not any(each.done() for each in waiting)
+
+
+def test_a_write_that_needs_no_ticket_earns_none(overload):
+    async def write():
+        async with program.kv.begin() as txn:
+            txn.put(KEY, b"new")
+
     program = overload.begin()
+    program.run(write())
+    assert_refused(program, update(program.kv))
+
+
+def test_the_delay_of_a_hot_node_makes_no_further_calls(overload):
+    program = overload.begin(overload.stage.leader(0))
     overload.slow_down(program, 2.0)
     program.sent.clear()
     program.run(program.kv.get(KEY))

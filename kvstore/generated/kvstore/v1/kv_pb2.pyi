@@ -127,7 +127,7 @@ class Traced(_message.Message):
     def __init__(self, section: _Optional[int] = ..., span: _Optional[bytes] = ...) -> None: ...
 
 class BatchResponse(_message.Message):
-    __slots__ = ("statuses", "results", "details", "leaders", "map", "indexes", "terms", "revisions", "read_only_sections", "delay_ms", "is_overloaded", "tickets")
+    __slots__ = ("statuses", "results", "details", "leaders", "map", "indexes", "terms", "revisions", "read_only_sections", "delay_ms", "is_overloaded", "tickets", "is_crowded")
     STATUSES_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     DETAILS_FIELD_NUMBER: _ClassVar[int]
@@ -140,6 +140,7 @@ class BatchResponse(_message.Message):
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     IS_OVERLOADED_FIELD_NUMBER: _ClassVar[int]
     TICKETS_FIELD_NUMBER: _ClassVar[int]
+    IS_CROWDED_FIELD_NUMBER: _ClassVar[int]
     statuses: _containers.RepeatedScalarFieldContainer[SectionStatus]
     results: _containers.RepeatedScalarFieldContainer[bytes]
     details: _containers.RepeatedScalarFieldContainer[str]
@@ -152,7 +153,8 @@ class BatchResponse(_message.Message):
     delay_ms: int
     is_overloaded: bool
     tickets: int
-    def __init__(self, statuses: _Optional[_Iterable[_Union[SectionStatus, str]]] = ..., results: _Optional[_Iterable[bytes]] = ..., details: _Optional[_Iterable[str]] = ..., leaders: _Optional[_Iterable[int]] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., terms: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ..., read_only_sections: _Optional[_Iterable[int]] = ..., delay_ms: _Optional[int] = ..., is_overloaded: bool = ..., tickets: _Optional[int] = ...) -> None: ...
+    is_crowded: bool
+    def __init__(self, statuses: _Optional[_Iterable[_Union[SectionStatus, str]]] = ..., results: _Optional[_Iterable[bytes]] = ..., details: _Optional[_Iterable[str]] = ..., leaders: _Optional[_Iterable[int]] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., terms: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ..., read_only_sections: _Optional[_Iterable[int]] = ..., delay_ms: _Optional[int] = ..., is_overloaded: bool = ..., tickets: _Optional[int] = ..., is_crowded: bool = ...) -> None: ...
 
 class Record(_message.Message):
     __slots__ = ("key", "value", "version", "create_revision", "mod_revision", "expiry_ms")
