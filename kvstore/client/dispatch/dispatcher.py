@@ -45,7 +45,7 @@ from kvstore.client.dispatch.sections import (
     Section,
     WriteSection,
 )
-from kvstore.client.dispatch.tickets import Tickets
+from kvstore.client.dispatch.tickets import WORK_SHARE, Tickets, overloaded_error
 from kvstore.client.dispatch.write_queue import WriteQueue, WriteSession
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import ConnectionPool, IsSuspected
@@ -373,9 +373,10 @@ class Dispatcher:
         listing would wait until its deadline, and none would get the pages of all partitions.
         """
         if kind in self._outboxes and self._outboxes[kind].cost_bytes:
+            allowed_s = WORK_SHARE * (deadline_s - self.loop.time())
             for lane in self._lanes.values():
-                if lane.kind is kind and (backlog_s := lane.page_backlog_s()):
-                    self.tickets.check_backlog(lane.node, backlog_s, deadline_s)
+                if lane.kind is kind and lane.page_backlog_s() > max(0.0, allowed_s):
+                    raise overloaded_error(lane.node)
 
     # --- assigning queues to lanes
 

@@ -74,7 +74,7 @@ class Tickets:
         self._requests: dict[str, asyncio.Task[None]] = {}
         self._earned: deque[tuple[float, Sequence[int]]] = deque(maxlen=WAITERS_MAX)
         """When each earned ticket expires, and the partitions of the work that earned it."""
-        self._refused_s = self._backlog_refused_s = -inf
+        self._refused_s = -inf
         self._delays.on_overload_end = self.reconsider
 
     def earn(self, partitions: Sequence[int], deadline_s: float, timeout_s: float) -> None:
@@ -167,18 +167,6 @@ class Tickets:
             raise overloaded_error(node) from None
         finally:
             waiters.pop(ticket, None)
-
-    def check_backlog(self, node: NodeInfo, backlog_s: float, deadline_s: float) -> None:
-        """Raises Unavailable if a listing has no time for the client's own queue to `node`.
-
-        After a refusal, listings must keep twice as much spare time, so that the queue shrinks.
-        """
-        now_s, spare_share = self._loop.time(), 1 - WORK_SHARE
-        if now_s >= self._backlog_refused_s + WORK_S:
-            spare_share /= 2
-        if backlog_s > (1 - spare_share) * (deadline_s - now_s):
-            self._backlog_refused_s = now_s
-            raise overloaded_error(node)
 
     async def close(self) -> None:
         """Fails the waiting calls with ClientClosed."""
