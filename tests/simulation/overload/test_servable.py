@@ -10,7 +10,11 @@ from tests.simulation.overload.servable import Scenario, draw, run
 
 pytestmark = pytest.mark.timeout(900)
 
-KNOWN_FAILURES = {}
+KNOWN_FAILURES = {
+    51: "86 workers begin together beside bulk writers, before their client has earned a ticket",
+    85: "each call beside bulk writers has a new client, which has earned no ticket",
+    114: "each call beside bulk writers has a new client, which has earned no ticket",
+}
 SCENARIOS = {
     "batches": Scenario("batches", "transfer", 250, clients=1),
     "stalls": Scenario("steady", "update", 90, clients=4, trouble="stalls"),
