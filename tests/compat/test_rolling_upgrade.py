@@ -32,7 +32,7 @@ from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.client.admin.scrub import ScrubVerdict
 from kvstore.client.admin.stopping import StopCheck
 from kvstore.client.txn import two_phase
-from kvstore.client.txn.large_commit import LargeCommit
+from kvstore.client.txn.large.large_commit import LargeCommit
 from kvstore.client.txn.two_phase import TwoPhaseCommit
 from kvstore.cluster.levels import (
     CHANGING_SETTINGS,

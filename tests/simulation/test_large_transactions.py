@@ -15,8 +15,9 @@ from kvstore import (
     TransactionConflict,
 )
 from kvstore.client.admin.read_only import set_read_only
-from kvstore.client.txn import large_commit, pacing, pieces
-from kvstore.client.txn.large_commit import LargeCommit
+from kvstore.client.txn import pacing
+from kvstore.client.txn.large import large_commit, pieces
+from kvstore.client.txn.large.large_commit import LargeCommit
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.steps import INTENT_MS_MAX, LARGE_KEYS_MAX, transaction_in
 from kvstore.control.intent_resolver import IntentResolver

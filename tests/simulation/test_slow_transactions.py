@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from kvstore import KVStoreError, TransactionConflict
-from kvstore.client.txn import pieces
+from kvstore.client.txn.large import pieces
 from kvstore.codec.command import OperationKind
 from kvstore.control import intent_resolver
 from tests.simulation.clusters import PARTITIONS

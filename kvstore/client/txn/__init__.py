@@ -3,5 +3,5 @@
 Start with transaction.py, which defines AsyncTransaction. attempts.py implements
 `AsyncClient.run`, which retries such a transaction after a conflict. compare.py runs
 compare-then-write transactions across partitions. two_phase.py commits both kinds of
-transaction, and large_commit.py those that pieces.py has to split.
+transaction, and large/ those that have to be split into pieces.
 """

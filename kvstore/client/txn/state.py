@@ -30,10 +30,11 @@ from kvstore.client.txn.compare import (
     revision_of,
 )
 from kvstore.client.txn.key_queue import KeyQueueTurn
-from kvstore.client.txn.large_commit import LargeCommit
+from kvstore.client.txn.large.large_commit import LargeCommit
+from kvstore.client.txn.large.pieces import TxnSize, is_large, needs_reservations, size_of
+from kvstore.client.txn.large.snapshot_check import confirm_in_snapshot
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline, in_turns, slices_of
 from kvstore.client.txn.parts import TxnPart, TxnParts
-from kvstore.client.txn.pieces import TxnSize, is_large, needs_reservations, size_of
 from kvstore.client.txn.range_reads import (
     RangePage,
     RangeReads,
@@ -44,7 +45,6 @@ from kvstore.client.txn.range_reads import (
 )
 from kvstore.client.txn.rejections import explain_rejection
 from kvstore.client.txn.retries import REJECTION_ERRORS
-from kvstore.client.txn.snapshot_check import confirm_in_snapshot
 from kvstore.client.txn.two_phase import (
     TwoPhaseCommit,
     changed_key_error,

@@ -11,7 +11,8 @@ from functools import partial
 from random import Random
 from unittest.mock import patch
 
-from kvstore.client.txn import pieces, two_phase
+from kvstore.client.txn import two_phase
+from kvstore.client.txn.large import pieces
 from kvstore.codec.routing import partition_for
 from kvstore.proof.judge.finding import Violation
 from kvstore.redis.tree.layout import PAGES

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.client.txn import pieces
+from kvstore.client.txn.large import pieces
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.routing import partition_for
 from kvstore.generated.kvstore.v1 import kv_pb2

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvstore import Compare, ConditionFailed, Increment, NotANumber, Put, TransactionConflict
-from kvstore.client.txn import pieces
+from kvstore.client.txn.large import pieces
 from kvstore.codec.command import OperationKind
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.status import Code

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
-from kvstore.client.txn import pieces
+from kvstore.client.txn.large import pieces
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.codec.transaction import OPERATIONS_MAX
 from kvstore.errors import ConditionFailed, InvalidArgument, NotANumber, TransactionConflict

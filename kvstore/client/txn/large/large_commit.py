@@ -17,9 +17,9 @@ from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.txn import two_phase
+from kvstore.client.txn.large.pieces import TxnSize, size_of, split
 from kvstore.client.txn.pacing import RequestWindow, TxnDeadline, allowance_s
 from kvstore.client.txn.parts import TxnPart, TxnParts, anchor_of, fits_log_entries, primary_of
-from kvstore.client.txn.pieces import TxnSize, size_of, split
 from kvstore.client.txn.resolve import TxnStatusReads
 from kvstore.client.txn.two_phase import TwoPhaseCommit, not_applied_error, too_slow_error
 from kvstore.cluster.ids import PartitionId

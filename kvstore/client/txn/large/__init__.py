@@ -1,0 +1,1 @@
+"""Transactions that do not fit into one log entry per partition."""
