@@ -31,8 +31,8 @@ _QUOTED: Final = re.compile(r'"[^"]*"?')
 _BASE64_CELL: Final = re.compile(re.escape(BASE64_PREFIX) + r'\s*+"[^"]*+"\s*+\}\s*+')
 _NO_QUOTES_HINT: Final = "give --no-quotes if double quotes are ordinary characters in this file"
 _SPACES_WARNING: Final = (
-    "the spaces after delimiters are stored as part of the cells; they are ignored only if the file"
-    " has a header with such a space, as in 'key, value'"
+    "indentation and spaces after delimiters are stored as part of the cells; they are ignored only"
+    " if the file has a header with such a space, as in 'key, value'"
 )
 _APOSTROPHE_WARNING: Final = (
     "some cells have an apostrophe before a formula, which is stored; if `export --spreadsheet`"
@@ -60,7 +60,7 @@ def csv_rows(
         names = ["key", "value"] if mapper.is_native else [str(n) for n, _ in enumerate(first, 1)]
         rows = chain([(line, first)], rows)
     for line, row in rows:
-        if len(row) < len(names) or any(row[len(names) :]):
+        if len(row) < len(names) or "".join(row[len(names) :]).strip(" "):
             hint = "put a cell that holds the delimiter or a line break in double quotes"
             if layout.quotes is False:
                 hint = "with --no-quotes, no cell can hold the delimiter or a line break"
@@ -133,7 +133,7 @@ def _cells(
         if not is_padded and any(reader.spaces):
             is_padded = reader.has_padded_quote or (is_header and not reader.is_blank)
             if not is_padded:
-                if set(reader.spaces[1:]) == {" "} and any(row[1:]):
+                if any(map(all, zip(reader.spaces, row, strict=True))):
                     warn(_SPACES_WARNING)
                 row = [spaces + cell for spaces, cell in zip(reader.spaces, row, strict=True)]
         if any(row) and not reader.is_blank:

@@ -46,12 +46,16 @@ def test_padding_is_ignored_if_the_header_or_a_quoted_cell_has_it(tmp_path, caps
     assert capsys.readouterr().err == ""
 
 
-def test_only_spaces_that_look_like_padding_cause_a_warning(tmp_path, capsys):
+def test_stored_spaces_before_text_cause_a_warning(tmp_path, capsys):
     path = tmp_path / "a.csv"
     assert read(path, "key,value\na,    x\n a, \n") == {"a": "    x", " a": " "}
-    assert capsys.readouterr().err == ""
+    assert "spaces after delimiters are stored" in capsys.readouterr().err
     assert read(path, "key,value\na, 1\nb, 2\n") == {"a": " 1", "b": " 2"}
     assert capsys.readouterr().err.count("spaces after delimiters are stored") == 1
+
+
+def test_a_space_after_the_last_delimiter_is_no_cell(tmp_path):
+    assert read(tmp_path / "a.csv", "key,value\na,1, \n") == {"a": "1"}
 
 
 def test_the_advice_to_give_no_quotes_does_not_turn_padding_into_data(tmp_path):
