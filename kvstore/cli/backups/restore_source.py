@@ -87,7 +87,11 @@ def state_at(location: Location, at_ms: int | None, *, needs_users: bool) -> Ite
                 f"the users and roles are those of {format_time(users.time_ms)}: the backup may"
                 " lack later changes to them"
             )
-        yield Source(path, shlex.join([str(location), "--at", format_time(until_ms)]))
+        # The time of the keys would select older users if the users have changed since.
+        has_later_users = needs_users and users.access is not None and users.time_ms > until_ms
+        again_ms = at_ms if has_later_users else until_ms
+        at = [] if again_ms is None else ["--at", format_time(again_ms)]
+        yield Source(path, shlex.join([str(location), *at]))
 
 
 @contextmanager

@@ -96,21 +96,27 @@ def find_users(
 
     If the archive lacks the users of that time, returns older ones, which may be those of `base`.
     """
-    newest, is_current = None, False
+    files: list[UsersVersion] = []
+    is_current = False
     for each in _versions(timeline.store):
         if each.mark > last.number:
             break
         # The clock may have been set back since an earlier chain.
         if at_ms is None or each.time_ms <= at_ms or each.mark < base.chain:
-            newest = newest if each.is_gap else each
+            if not each.is_gap:
+                files.append(each)
             is_current = not each.is_gap and each.writer >= last.writer
     in_base = FoundUsers(contents.users, contents.header.taken_ms, is_current=False)
-    if newest is None:
-        return in_base
-    is_after_base = newest.mark >= base.chain and newest.time_ms > in_base.time_ms
-    is_needed = is_current or is_after_base or in_base.access is None
-    access = _read(timeline, newest) if is_needed else None
-    return in_base if access is None else FoundUsers(access, newest.time_ms, is_current)
+    for each in reversed(files):
+        is_after_base = each.mark >= base.chain and each.time_ms > in_base.time_ms
+        if not (is_current or is_after_base or in_base.access is None):
+            break
+        if (access := _read(timeline, each)) is not None:
+            if in_base.access is not None and in_base.access.epoch > access.epoch:
+                break  # the file of a later change is missing
+            return FoundUsers(access, each.time_ms, is_current)
+        is_current = False
+    return in_base
 
 
 def check_users(timeline: Timeline) -> None:

@@ -1,8 +1,12 @@
 """A continuous backup restores the users and roles of the chosen time, or says that it cannot."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvstore.backup.reader import BackupReader
+from kvstore.backup.writer import BackupEncoder
+from kvstore.cli.backups.restore_source import state_at
 from kvstore.datatools.archive.locations import open_store
 from kvstore.datatools.archive.names import Increment, format_time
 from kvstore.datatools.archive.rebuild import rebuild
@@ -91,6 +95,31 @@ def test_damaged_users_are_reported_and_not_restored(backup, command):
     file.write_bytes(file.read_bytes().replace(b"ada", b"eve"))
     assert backup.at(None) == (None, False)
     assert f"{file} is damaged" in command("restore", str(backup.folder), "--check").err
+
+
+def test_a_damaged_file_loses_only_its_own_change(backup):
+    backup.sees("bob", after_s=1)
+    backup.sees("eve", after_s=1)
+    backup.files()[-1].write_bytes(b"x")
+    assert backup.at(None) == (["bob"], False)
+
+
+def test_a_missing_file_brings_back_no_user_that_a_later_base_lacks(backup, monkeypatch):
+    write_header, nobody = BackupEncoder.write_header, Access(2, [], [])
+
+    def with_users(encoder, header):
+        return write_header(encoder, replace(header, has_users=True), nobody)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(BackupEncoder, "write_header", with_users)
+        backup.add_base({})
+    assert backup.at(None) == ([], False)
+
+
+def test_a_resumed_restore_gets_the_users_that_changed_after_the_last_keys(backup):
+    backup.writer.record(Access(2, [], []), 2500)
+    with state_at(backup.folder, None, needs_users=True) as source:
+        assert "--at" not in source.arguments
 
 
 def check_that_users_are_followed(command, location, source, at_source, scratch):
