@@ -8,7 +8,7 @@ import pytest
 from kvstore.cli.admin.status_summary import problems
 from kvstore.cluster.links import LinkMeter
 from kvstore.dashboard.page_state import _count_replicas, _node_record
-from tests.simulation.slow_nodes.test_slow_disks import nothing_moves, take_a_snapshot, terms
+from tests.simulation.slow_nodes.test_slow_disks import nothing_moves, take_a_snapshot
 from tests.simulation.slow_nodes.trial import keys_of, write_in_turn
 from tests.simulation.survival.operator import an_operator
 
@@ -70,17 +70,16 @@ def test_a_node_that_is_slow_only_while_it_leads_returns_ever_more_rarely(second
         assert 1 <= returns <= returns_max
 
 
-def test_a_node_keeps_its_leaders_if_the_others_need_its_vote():
+def test_a_node_hands_over_even_if_its_successor_needs_its_vote():
     with a_cluster() as operator:
         slow, stopped, _ = operator.site.machines
         operator.site.stop(stopped)
         operator.site.wait(3)
-        before = terms(operator)
         start_writers(operator, keys_of(PARTITIONS))
         slow.cpu.share = SHORT
         operator.site.wait(15)
         assert "short of CPU" in operator.status().nodes[0].unfit_reason
-        assert terms(operator) == before
+        assert not leads(slow)
 
 
 def test_peers_that_send_no_figures_convict_nobody(monkeypatch):
