@@ -126,19 +126,19 @@ class RaftLog:
             return tuple(stored)
         return (*stored, *_limit_size(self._unstable, 0, left))
 
-    def find_conflict_by_term(self, index: int, term: int, floor: int) -> int:
+    def find_conflict_by_term(self, index: int, term: int, matched: int) -> int:
         """Returns the last index at which this log could match another log, which has `term` at
         `index`.
 
         That is the highest index ≤ `index` whose term is at most `term` (3.5). The result is never
-        below `floor`, an index that is known to match.
+        below `matched`, an index that is known to match.
         """
         high = min(index, self.last_index)
-        low = max(floor, self.first_index() - 1)
+        low = max(matched, self.first_index() - 1)
         if high <= low:
-            return max(high, floor)
+            return max(high, matched)
         if self.term(low) > term:
-            return max(low - 1, floor)
+            return max(low - 1, matched)
         while low < high:  # terms never decrease along a log
             middle = (low + high + 1) // 2
             if self.term(middle) <= term:

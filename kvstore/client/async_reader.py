@@ -377,7 +377,7 @@ class AsyncReader(ClientBase[V]):
         dispatcher = self._core.dispatcher
         if dispatcher is None or not dispatcher.partitions:
             return 0
-        return dispatcher.routing.floors[dispatcher.partition_of(self._full_key(key))]
+        return dispatcher.routing.seen_indexes[dispatcher.partition_of(self._full_key(key))]
 
     # --- ranges of keys
 

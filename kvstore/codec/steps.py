@@ -4,12 +4,12 @@
 prepare   u8 format = 1 | 16 bytes id | u32 timeout ms | u16 length | key in primary | transaction
 piece     u8 format = 2 | 16 bytes id | u32 timeout ms | u16 length | u16 number | key in primary
           transaction
-commit    u8 format = 1 | 16 bytes id | u64 ticket | u32 writes elsewhere | u32 n | n × u64 intent
-          list of n keys, one in each prepared partition | transaction
+commit    u8 format = 1 | 16 bytes id | u64 start index | u32 writes elsewhere | u32 n
+          n × u64 intent | list of n keys, one in each prepared partition | transaction
 resolve   u8 format = 1 | 16 bytes id | u64 intent | u32 writes        both 0: it did not commit
 abort     u8 format = 1 | 16 bytes id
 forget    u8 format = 1 | 16 bytes id | u64 index of the status record that is no longer needed
-renew     u8 format = 1 | 16 bytes id | u64 ticket | u32 lease ms
+renew     u8 format = 1 | 16 bytes id | u64 start index | u32 lease ms
 time out  u8 format = 1 | 16 bytes id                                  an abort, unless leased
 ```
 
@@ -30,8 +30,8 @@ holder       16 bytes name | u64 ms for which it has held the key | u32 primary 
 ```
 
 A transaction status is what a partition knows about a transaction: its outcome, or that it has an
-intent there. An *intent* is a prepared transaction's locks and pending writes. The *ticket* is a
-log index of the primary partition that was applied before any partition prepared.
+intent there. An *intent* is a prepared transaction's locks and pending writes. The *start index*
+is a log index of the primary partition that was applied before any partition prepared.
 
 Other clients see only a hash of a transaction's id, because anyone who knows the id itself can end
 the transaction.
@@ -135,7 +135,7 @@ class Commit:
     """Decides a transaction in its primary partition, and applies that partition's writes."""
 
     id: bytes
-    ticket: int
+    start_index: int
     """A log index that the primary partition had applied before any partition prepared."""
     writes: int
     """The number of writes in the other partitions."""
@@ -148,14 +148,14 @@ class Commit:
     def __init__(
         self,
         id: bytes,
-        ticket: int,
+        start_index: int,
         writes: int,
         intents: Sequence[int],
         keys: Sequence[bytes],
         transaction: PartitionTransaction,
     ) -> None:
         self.id = id
-        self.ticket = ticket
+        self.start_index = start_index
         self.writes = writes
         self.intents = intents
         self.keys = keys
@@ -203,8 +203,8 @@ class StepStatus(IntEnum):
     ABORTED = 4
     """The transaction has been aborted."""
     STALE = 5
-    """The commit's `ticket` index is older than the aborts that the partition remembers. `number`
-    is a newer ticket."""
+    """The commit's `start_index` is older than the aborts that the partition remembers. `number`
+    is a newer start index."""
     FULL = 6
     """The partition has no capacity for the step now, as when it has too many intents."""
     COMMITTED = 7
@@ -344,16 +344,16 @@ def decode_prepare(data: bytes) -> Prepare:
 def encode_commit(step: Commit) -> bytes:
     """Encodes the argument of a COMMIT operation."""
     count = len(step.intents)
-    head = _COMMIT.pack(STEP_FORMAT, step.id, step.ticket, step.writes, count)
+    head = _COMMIT.pack(STEP_FORMAT, step.id, step.start_index, step.writes, count)
     intents = u64s(count).pack(*step.intents)
     return b"".join((head, intents, encode_list(step.keys), encode_transaction(step.transaction)))
 
 
 def decode_commit(data: bytes) -> Commit:
     """Decodes the argument of a COMMIT operation. Raises CodecError."""
-    txn_id, ticket, writes, count = _unpack_step(_COMMIT, data)
+    txn_id, start_index, writes, count = _unpack_step(_COMMIT, data)
     intents, keys, end = _decode_participants(data, _COMMIT.size, count)
-    return Commit(txn_id, ticket, writes, intents, keys, _decode_without_else(data[end:]))
+    return Commit(txn_id, start_index, writes, intents, keys, _decode_without_else(data[end:]))
 
 
 def encode_resolve(step: Resolve) -> bytes:
@@ -389,17 +389,17 @@ def decode_forget(data: bytes) -> tuple[bytes, int]:
     return txn_id, index
 
 
-def encode_renew(txn_id: bytes, ticket: int, lease_ms: int) -> bytes:
+def encode_renew(txn_id: bytes, start_index: int, lease_ms: int) -> bytes:
     """Encodes the argument of a RENEW operation, which protects transaction `txn_id` from timing
-    out for `lease_ms`. `ticket` is that of the transaction's commit."""
-    return _RENEW.pack(STEP_FORMAT, txn_id, ticket, lease_ms)
+    out for `lease_ms`. `start_index` is that of the transaction's commit."""
+    return _RENEW.pack(STEP_FORMAT, txn_id, start_index, lease_ms)
 
 
 def decode_renew(data: bytes) -> tuple[bytes, int, int]:
-    """Returns the transaction id, the ticket and the lease in a RENEW operation's argument. The
-    lease is capped at LEASE_MS_MAX. Raises CodecError."""
-    txn_id, ticket, lease_ms = _unpack_step(_RENEW, data, whole=True)
-    return txn_id, ticket, min(lease_ms, LEASE_MS_MAX)
+    """Returns the transaction id, the start index and the lease in a RENEW operation's argument.
+    The lease is capped at LEASE_MS_MAX. Raises CodecError."""
+    txn_id, start_index, lease_ms = _unpack_step(_RENEW, data, whole=True)
+    return txn_id, start_index, min(lease_ms, LEASE_MS_MAX)
 
 
 def keys_of(command: Command) -> list[bytes]:

@@ -31,7 +31,7 @@ byte rivals;                    /* those in which another transaction has an int
 
 /* The client */
 bool has_begun, is_preparing, is_resolving, has_sent_forget;
-byte start_index;               /* Commit.ticket */
+byte start_index;               /* Commit.start_index */
 byte prepared[PARTICIPANTS];    /* Commit.intents */
 byte responded, resolved;       /* sets of participants */
 mtype commit;

@@ -14,7 +14,7 @@ mtype = {
   snapshot_pause_lets_writes_pass, snapshot_pause_does_not_drain, snapshot_opens_before_all_have_paused,
   snapshot_opens_early_beside_transactions, snapshot_does_not_wait_for_resolves,
   snapshot_resumes_before_all_have_opened, snapshot_resumes_without_confirming,
-  snapshot_ignores_the_term, snapshot_ignores_the_ticket
+  snapshot_ignores_the_term, snapshot_ignores_the_pause_id
 };
 
 #define CHANGES (TXNS + WRITES)
@@ -82,7 +82,7 @@ active [2] proctype node() {
 }
 
 /* ClusterSnapshots.require_paused. A deposed leader may not have noticed. */
-#define is_still_paused (is_paused[p] && (!is_other_pause[p] || planted(snapshot_ignores_the_ticket)))
+#define is_still_paused (is_paused[p] && (!is_other_pause[p] || planted(snapshot_ignores_the_pause_id)))
 /* ClusterSnapshots.await_applied. Another leader's entries may have replaced the awaited ones. */
 #define has_applied (!(awaited & ~applied[p]) || is_deposed[p] || has_new_term[p])
 

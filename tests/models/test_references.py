@@ -20,7 +20,7 @@ NOT_ON_THE_PAGE = {
         rereads-at-one-revision-count-as-one new-session-although-maybe-applied
         snapshot-pause-does-not-drain snapshot-opens-before-all-have-paused
         snapshot-opens-early-beside-transactions snapshot-resumes-before-all-have-opened
-        snapshot-ignores-the-ticket range-revives-expired-keys
+        snapshot-ignores-the-pause-id range-revives-expired-keys
     """,
 }
 

@@ -180,7 +180,7 @@ def test_a_commit_inside_run_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_near_cache_that_misses_its_own_transaction_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Routing, "raise_write_floor", lambda *_: None)
+    monkeypatch.setattr(Routing, "raise_written_index", lambda *_: None)
     found = first_failure(monkeypatch, Feature.CROSS_PARTITION, Feature.NEAR_CACHE)
     assert "which the session had seen" in found
 

@@ -64,7 +64,7 @@ def forged_tokens_are_accepted(patch: pytest.MonkeyPatch) -> None:
         dispatcher: Dispatcher, claims: Mapping[PartitionId, int], _deadline_s: float
     ) -> None:
         for partition, index in claims.items():
-            dispatcher.routing.floors[partition] = index
+            dispatcher.routing.seen_indexes[partition] = index
 
     patch.setattr(tokens, "confirm_indexes", believe)
 
@@ -88,7 +88,9 @@ def test_a_bug_planted_in_the_client_library_is_found(
     assert first_failure(PROFILES["calm"], has_one_node).invariant == invariant
 
 
-def test_session_reads_that_omit_their_floor_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_session_reads_that_omit_their_seen_index_are_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(SessionReads, "body", lambda section: encode_level_read(0, section.keys))
     only_workloads(monkeypatch, "token")
     assert first_failure(PROFILES["network"], has_three_replicas).invariant == "levels of reads"

@@ -66,7 +66,7 @@ class Prepare(NamedTuple):
 class Commit(NamedTuple):
     name: bytes
     part: Part
-    ticket: int
+    start_index: int
     writes: int
 
 
@@ -152,7 +152,7 @@ class Partition:
     """Every write that took effect, as key, value, expiry and fence. Without a key, it was a
     touch or delete that found nothing."""
     revision: int = 0
-    floor: int = 0
+    min_start_index: int = 0
     token_floor: int = 0
     clock_ms: int = 0
     index: int = 0
@@ -377,10 +377,10 @@ class Partition:
             self.intents[name] = intent
         return status
 
-    def _commit(self, name, part, ticket, _writes):
+    def _commit(self, name, part, start_index, _writes):
         if name in self.txn_statuses:
             return self.txn_statuses[name][0]
-        if ticket < self.floor:
+        if start_index < self.min_start_index:
             return StepStatus.STALE
         if self._has_rival(part):
             return StepStatus.HELD
@@ -418,7 +418,7 @@ class Partition:
         if decided_at == index:
             del self.txn_statuses[name]
             if status is StepStatus.ABORTED:
-                self.floor = max(self.floor, index)
+                self.min_start_index = max(self.min_start_index, index)
         return StepStatus.DONE
 
     def _yield(self, _key):

@@ -127,8 +127,8 @@ class OperationGenerator:
 
     def _commit(self, name):
         choice = self._random.choice
-        ticket = choice([0, self._partition.index])
-        return model.Commit(name, self.part(), ticket, choice([0, 1, steps.WRITES_MAX]))
+        start_index = choice([0, self._partition.index])
+        return model.Commit(name, self.part(), start_index, choice([0, 1, steps.WRITES_MAX]))
 
     def _expire(self):
         key = self._random.choice(KEYS)
@@ -187,8 +187,8 @@ def _step(operation):
         case model.Prepare(name, part, piece):
             step = steps.Prepare(name, 1000, b"home", _transaction(part), piece)
             return steps.encode_prepare(step)
-        case model.Commit(name, part, ticket, writes):
-            step = steps.Commit(name, ticket, writes, [7], [b"elsewhere"], _transaction(part))
+        case model.Commit(name, part, start_index, writes):
+            step = steps.Commit(name, start_index, writes, [7], [b"elsewhere"], _transaction(part))
             return steps.encode_commit(step)
         case model.Resolve(name, intent, writes):
             return steps.encode_resolve(steps.Resolve(name, intent, writes))

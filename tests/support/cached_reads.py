@@ -118,15 +118,15 @@ class CachedReads:
     def violations(self) -> Iterator[str]:
         """Yields a message for each read that was staler than its consistency level allows."""
         for client, all_seen in enumerate(self._seen):
-            floors: dict[int, int] = {}
+            seen_revisions: dict[int, int] = {}
             for seen in all_seen:
                 key = self.keys[seen.key]
-                floor = floors.get(key.partition, 0)
+                newest = seen_revisions.get(key.partition, 0)
                 if seen.number == len(key.revisions):
                     continue  # its writer does not know yet that it was written
-                if seen.level and seen.number < self._oldest_allowed(key, seen, floor):
-                    yield f"client {client} had seen revision {floor}: {seen}"
-                floors[key.partition] = max(floor, key.revisions[seen.number])
+                if seen.level and seen.number < self._oldest_allowed(key, seen, newest):
+                    yield f"client {client} had seen revision {newest}: {seen}"
+                seen_revisions[key.partition] = max(newest, key.revisions[seen.number])
 
     @property
     def reads(self) -> int:
@@ -138,10 +138,10 @@ class CachedReads:
         """The total over all clients."""
         return sum(len(key.revisions) - 1 for key in self.keys.values())
 
-    def _oldest_allowed(self, key: KeyHistory, seen: Observation, floor: int) -> int:
+    def _oldest_allowed(self, key: KeyHistory, seen: Observation, newest: int) -> int:
         """Returns the number of the oldest value that the read may return."""
         if seen.level == "session":
-            return bisect_right(key.revisions, floor) - 1
+            return bisect_right(key.revisions, newest) - 1
         age_s = seen.level.max_staleness_s if isinstance(seen.level, Stale) else 0.0
         return bisect_right(key.fresh_as_of_s, seen.began_s - age_s) - 1
 

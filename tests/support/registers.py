@@ -27,11 +27,11 @@ class Register:
     acknowledged: int = 0
     sent: int = 0
 
-    def check(self, value: bytes | None, floor: int) -> None:
+    def check(self, value: bytes | None, minimum: int) -> None:
         found = int(value or b"0")
-        if not floor <= found <= self.sent:
+        if not minimum <= found <= self.sent:
             raise Violation(
-                f"{self.key!r} held {found}; {floor} was acknowledged before, {self.sent} sent"
+                f"{self.key!r} held {found}; {minimum} was acknowledged before, {self.sent} sent"
             )
 
 
@@ -111,12 +111,12 @@ class Workload:
 
     async def verify(self) -> None:
         """Reads and checks every register. Writes may continue meanwhile."""
-        floors = [register.acknowledged for register in self.registers]
+        minimums = [register.acknowledged for register in self.registers]
         values = await asyncio.gather(
             *(self.client.get(register.key, timeout_s=30.0) for register in self.registers)
         )
-        for register, value, floor in zip(self.registers, values, floors, strict=True):
-            register.check(value, floor)
+        for register, value, minimum in zip(self.registers, values, minimums, strict=True):
+            register.check(value, minimum)
 
     async def _write(self, register: Register) -> None:
         number = 0
@@ -149,11 +149,11 @@ class Workload:
         while not self.stop.is_set():
             await asyncio.sleep(self.pause_s)
             register = random.choice(self.registers)
-            floor = register.acknowledged
+            minimum = register.acknowledged
             try:
                 value = await self.client.get(register.key, timeout_s=self.timeout_s)
             except KVStoreError as error:
                 self.tally.last_error = error
                 continue
-            register.check(value, floor)
+            register.check(value, minimum)
             self.tally.reads += 1

@@ -1,14 +1,14 @@
 """A client-side cache of reads, which a stream of changes from the cluster invalidates.
 
 **Session reads.** The highest log index that a session has seen in a partition is called its
-*floor*. Once the change stream has reached the floor, the cache returns the same data as a
-replica that has applied the log exactly up to the floor. Reads from the cache and reads from
-replicas therefore form one consistent session.
+*seen index*. Once the change stream has reached the seen index, the cache returns the same data
+as a replica that has applied the log exactly up to the seen index. Reads from the cache and reads
+from replicas therefore form one consistent session.
 
-A cache entry that was read at the floor is fresh enough even before the stream reaches the
-floor. The exception is when the stream has not yet reached the session's own writes. One of
-those writes may have prepared a transaction that has since committed, and the stream moves past
-a prepare only when its transaction is resolved.
+A cache entry that was read at the seen index is fresh enough even before the stream reaches the
+seen index. The exception is when the stream has not yet reached the session's own writes. One of
+those writes may have prepared a transaction that has since committed, and the stream moves past a
+prepare only when its transaction is resolved.
 
 **Stale reads.** The cache serves a stale read if the stream has reached a state that was
 current recently enough. The stream's progress alone cannot prove how recent a state is, because
@@ -115,9 +115,10 @@ class NearCache:
             _, _, read_at, partition = entry
             now_s = self._clock_s()
             if level == _SESSION:
-                floor = partition.floors[partition.number]
-                is_new_enough = floor <= partition.index or (
-                    floor <= read_at and partition.write_floors[partition.number] <= partition.index
+                seen_index = partition.seen_indexes[partition.number]
+                is_new_enough = seen_index <= partition.index or (
+                    seen_index <= read_at
+                    and partition.written_indexes[partition.number] <= partition.index
                 )
             else:
                 is_new_enough = (
@@ -149,7 +150,7 @@ class NearCache:
         if read_at > partition.index:
             return None  # the stream has not reached that state yet
         # Later reads of the session must not be older than this receipt.
-        partition.raise_floor(PartitionId(partition.number), partition.index)
+        partition.raise_seen_index(PartitionId(partition.number), partition.index)
         seen = (partition.number, 0, partition.index_revision, partition.index)
         if isinstance(level, Stale):
             age_s = max(0.0, self._clock_s() - partition.fresh_as_of_s)

@@ -45,7 +45,6 @@ class NearPartition:
 
     __slots__ = (
         "complete_from",
-        "floors",
         "fresh_as_of_s",
         "index",
         "index_revision",
@@ -53,17 +52,18 @@ class NearPartition:
         "next_complete_from",
         "next_fresh_as_of",
         "number",
-        "raise_floor",
+        "raise_seen_index",
         "revision",
-        "write_floors",
+        "seen_indexes",
+        "written_indexes",
     )
 
     def __init__(self, number: int, revision: int, routing: Routing) -> None:
         self.number = number
-        self.floors = routing.floors
-        """`Routing.floors`: the highest log index that the client has seen in each partition."""
-        self.write_floors = routing.write_floors
-        self.raise_floor = routing.raise_floor
+        self.seen_indexes = routing.seen_indexes
+        """`Routing.seen_indexes`: the highest log index seen in each partition."""
+        self.written_indexes = routing.written_indexes
+        self.raise_seen_index = routing.raise_seen_index
         self.revision = revision
         """All changes up to this revision have been processed."""
         self.index = 0

@@ -269,12 +269,12 @@ class Dispatcher:
         """
         if self.piggybacked is not None and partition in self.piggybacked.waiting:
             self.piggybacked.hurry(partition)
-        floor = self.routing.floors[partition]
+        seen_index = self.routing.seen_indexes[partition]
         if bound is None:
-            bound = floor
+            bound = seen_index
         elif not isinstance(bound, int):
             bound = bound.get(partition, 0)
-        if bound > floor:
+        if bound > seen_index:
             kind = AHEAD_VARIANTS.get(kind, kind)
         queue = (self._outboxes.get(kind) or self._outbox(kind)).queues[partition]
         future = self._enqueue(queue, body, 0, deadline_s, receipts)
@@ -520,13 +520,13 @@ class Dispatcher:
 
     def _on_first_map(self) -> None:
         """Creates the queues and restores any inherited session, once the partitions are known."""
-        floors = self.routing.floors
+        seen_indexes = self.routing.seen_indexes
         if (
             self._inherited_session is not None
             and self._inherited_session[0] == self.routing.header[0]
         ):
-            floors[:] = self._inherited_session[1]
-        self.partitions = len(floors)
+            seen_indexes[:] = self._inherited_session[1]
+        self.partitions = len(seen_indexes)
         self.writes = self._outbox(WriteSection)
         for queue in self.writes.queues:
             if self.sent_write is not None and isinstance(queue, WriteQueue):
@@ -560,7 +560,7 @@ class Dispatcher:
     def session_state(self) -> tuple[str, list[int]] | None:
         """The cluster id and highest seen log indexes, from which a new dispatcher can continue."""
         return (
-            (self.routing.header[0], self.routing.floors)
+            (self.routing.header[0], self.routing.seen_indexes)
             if self.partitions
             else self._inherited_session
         )

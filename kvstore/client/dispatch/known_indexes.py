@@ -44,20 +44,20 @@ class KnownIndexes:
         self.may_evict = False
         """Whether any partition has evicted a session, or a map came without its index."""
         self._applied: dict[int, int] = {}
-        """The indexes that are not in `Routing.floors`, because session reads may ignore them."""
+        """The indexes that session reads may ignore, unlike `Routing.seen_indexes`."""
         self._forgotten: dict[int, int] = {}
         self._interval_s = REFRESH_S_MIN
         self._timer: TimerHandle | None = None
 
     def of(self, partition: int) -> int:
         """Returns the highest index that `partition` is known to have applied."""
-        return max(self._routing.floors[partition], self._applied.get(partition, 0))
+        return max(self._routing.seen_indexes[partition], self._applied.get(partition, 0))
 
     def is_outdated(self, partition: int) -> bool:
         """Returns whether a write should wait for a newer index of `partition`."""
         if self._forgotten.get(partition) == 0 or not self.may_evict:
             return False
-        age_s_max = 2 * REFRESH_S_MAX if self._routing.floors[partition] else REFRESH_S_MIN
+        age_s_max = 2 * REFRESH_S_MAX if self._routing.seen_indexes[partition] else REFRESH_S_MIN
         return self._loop.time() - self.heard_s.get(partition, -inf) > age_s_max
 
     def record(self, partition: int, index: int) -> None:
@@ -96,13 +96,16 @@ class KnownIndexes:
         self._timer = self._refresher.set_idle_timer(self._interval_s, self._refresh_if_idle)
 
     def _refresh_if_idle(self) -> None:
-        floors, since_s = self._routing.floors, self._loop.time() - self._interval_s / 2
+        seen_indexes, since_s = self._routing.seen_indexes, self._loop.time() - self._interval_s / 2
         ages = sorted(
-            [(not floor, self.heard_s.get(at, -inf), at) for at, floor in enumerate(floors)]
+            [
+                (not seen_index, self.heard_s.get(at, -inf), at)
+                for at, seen_index in enumerate(seen_indexes)
+            ]
         )
         routes, nodes = self._routing.routes, self._routing.nodes
         idle = [routes[at] for _is_unused, heard_s, at in ages if heard_s < since_s]
-        if idle and any(floors):
+        if idle and any(seen_indexes):
             self._interval_s = min(_GROWTH * self._interval_s, REFRESH_S_MAX)
             groups = [[nodes[each].address for each in route.replicas] for route in idle]
             self._refresher.request_when_idle(groups)

@@ -233,11 +233,11 @@ class Responses(ResponseHandler):
     def _record_index(self, partition: PartitionId, index: int) -> None:
         """Records the log index of a response, so that later session reads see nothing older."""
         if self._kind is not IndexScans:
-            self._routing.raise_floor(partition, index)
+            self._routing.raise_seen_index(partition, index)
         else:
             self._dispatcher.indexes.record(partition, index)
         if self._kind.is_write:
-            self._routing.raise_write_floor(partition, index)
+            self._routing.raise_written_index(partition, index)
         elif self._kind.allows_any_replica:
             self._routing.mark_responsive(self._node.replica)
 
@@ -384,7 +384,7 @@ class Responses(ResponseHandler):
         if queue.session.has_capacity():
             # A request id keeps newer writes out of the batch, which could get it refused again.
             rest.order, rest.knows_intents = section.order, section.knows_intents
-            queue.session.seal(rest, self._routing.floors[queue.partition])
+            queue.session.seal(rest, self._routing.seen_indexes[queue.partition])
         queue.requeue(rest)
         self._dispatcher.resubmit(queue)
 

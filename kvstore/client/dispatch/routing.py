@@ -122,16 +122,16 @@ class Routing:
         self._late_until_s: dict[ReplicaId, float] = {}
         self.routes: list[PartitionRoute] = []
         """The route to each partition."""
-        self.floors: list[int] = []
+        self.seen_indexes: list[int] = []
         """By partition, the highest log index in any response. Session reads see at least this."""
-        self.write_floors: list[int] = []
+        self.written_indexes: list[int] = []
         """By partition, the highest log index of this client's writes and merged tokens.
 
         A transaction that was prepared at or before this index may have committed in another
-        partition, without raising this partition's entry in `floors`.
+        partition, without raising this partition's entry in `seen_indexes`.
         """
-        self._floors_lock = new_rlock()
-        """Guards `floors`, which other threads update too (client/sync/direct.py)."""
+        self._seen_indexes_lock = new_rlock()
+        """Guards `seen_indexes`, which other threads update too (client/sync/direct.py)."""
         self.limits = Limits()
         self.can_merge_scans = False
         """Whether each leader holds all partitions, and may be asked for a merged scan."""
@@ -207,11 +207,11 @@ class Routing:
     def _set_map(self, cluster_map: ClusterMap) -> None:
         if self._map is None:
             self.routes = [PartitionRoute() for _ in cluster_map.partitions]
-            self.floors = [0] * len(cluster_map.partitions)
-            self.write_floors = [0] * len(cluster_map.partitions)
+            self.seen_indexes = [0] * len(cluster_map.partitions)
+            self.written_indexes = [0] * len(cluster_map.partitions)
         self._map = cluster_map
         for info in cluster_map.partitions:  # session reads must see the recovered state
-            self.raise_floor(info.partition, cluster_map.recovery_index)
+            self.raise_seen_index(info.partition, cluster_map.recovery_index)
         self.nodes = {node.replica: node for node in cluster_map.nodes}
         self.header = (cluster_map.cluster_id, cluster_map.epoch)
         self.can_merge_scans = (
@@ -226,22 +226,22 @@ class Routing:
             if route.leader not in info.replicas:
                 route.leader = None
 
-    def raise_floor(self, partition: PartitionId, index: int) -> None:
+    def raise_seen_index(self, partition: PartitionId, index: int) -> None:
         """Records that the client has seen log `index` of `partition`.
 
         Later session reads see no state that is older than the highest index recorded.
         """
-        if index > self.floors[partition]:
+        if index > self.seen_indexes[partition]:
             try:
-                with self._floors_lock:
-                    self.floors[partition] = max(self.floors[partition], index)
+                with self._seen_indexes_lock:
+                    self.seen_indexes[partition] = max(self.seen_indexes[partition], index)
             except BaseException:
-                release_if_held(self._floors_lock)
+                release_if_held(self._seen_indexes_lock)
                 raise
 
-    def raise_write_floor(self, partition: int, index: int) -> None:
+    def raise_written_index(self, partition: int, index: int) -> None:
         """Records a write at log `index` of `partition`. Only the event loop calls this."""
-        self.write_floors[partition] = max(self.write_floors[partition], index)
+        self.written_indexes[partition] = max(self.written_indexes[partition], index)
 
     def learn_leaders(self, leaders: Mapping[PartitionId, ReplicaId]) -> list[PartitionId]:
         """Records leader hints, and returns the partitions whose leader changed.

@@ -33,7 +33,7 @@ def token_of(dispatcher: Dispatcher | None) -> str:
     if dispatcher is None:
         return encode_session_token("", {})
     routing = dispatcher.routing
-    seen = {partition: index for partition, index in enumerate(routing.floors) if index}
+    seen = {partition: index for partition, index in enumerate(routing.seen_indexes) if index}
     return encode_session_token(routing.header[0], seen)
 
 
@@ -45,7 +45,9 @@ async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) 
     """
     routing = dispatcher.routing
     seen = _indexes_in_token(routing, token)
-    if claims := {each: index for each, index in seen.items() if index > routing.floors[each]}:
+    if claims := {
+        each: index for each, index in seen.items() if index > routing.seen_indexes[each]
+    }:
         await confirm_indexes(dispatcher, claims, deadline_s)
     # Only now: the responses may have brought the map that tells of a recovery.
     if any(index < routing.map.recovery_index for index in seen.values()):
@@ -54,7 +56,7 @@ async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) 
             " stands for may be lost: continue without it"
         )
     for partition, index in seen.items():
-        routing.raise_write_floor(partition, index)
+        routing.raise_written_index(partition, index)
 
 
 async def confirm_indexes(
@@ -79,7 +81,7 @@ async def confirm_indexes(
                 f"which is at {index}: the token is forged, or the data were rolled back"
             )
     for partition, claim in claims.items():
-        dispatcher.routing.raise_floor(partition, claim)
+        dispatcher.routing.raise_seen_index(partition, claim)
 
 
 def _indexes_in_token(routing: Routing, token: object) -> dict[PartitionId, int]:
@@ -98,10 +100,10 @@ def _indexes_in_token(routing: Routing, token: object) -> dict[PartitionId, int]
     own = routing.header[0]
     if cluster_id != own:
         raise InvalidArgument(f"the session token is for cluster {cluster_id}, not {own}")
-    floors = routing.floors
-    if max(seen) >= len(floors):
+    seen_indexes = routing.seen_indexes
+    if max(seen) >= len(seen_indexes):
         raise InvalidArgument(
-            f"the session token names partition {max(seen)}; there are {len(floors)}"
+            f"the session token names partition {max(seen)}; there are {len(seen_indexes)}"
         )
     return {PartitionId(each): index for each, index in seen.items()}
 

@@ -51,8 +51,8 @@ class MergedRequest:
             self._dispatcher.routing.merged_scans.record_refusal(outcome)
             return None
         routing, indexes = self._dispatcher.routing, outcome.indexes
-        for partition in compress(count(), map(gt, indexes, routing.floors)):
-            routing.raise_floor(PartitionId(partition), indexes[partition])
+        for partition in compress(count(), map(gt, indexes, routing.seen_indexes)):
+            routing.raise_seen_index(PartitionId(partition), indexes[partition])
         self._dispatcher.indexes.heard_s.update(zip(range(len(indexes)), repeat(self.began_s)))
         if self._receipts is not None and self._own_receipts:
             node, level = self._own_receipts[0].node, Consistency.LINEARIZABLE

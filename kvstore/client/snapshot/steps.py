@@ -87,13 +87,13 @@ async def is_replaced(
 
 async def pause_and_open(views: SnapshotViews, deadline_s: float) -> None:
     """Pauses writes, opens the views and resumes writes. Closes the snapshot if that fails."""
-    tickets = dict.fromkeys(views.partitions, 0)
+    pause_ids = dict.fromkeys(views.partitions, 0)
     try:
-        paused = await _on_nodes(views, pb.SNAPSHOT_STEP_PAUSE, deadline_s, tickets)
-        tickets = {node: response.ticket for node, response in paused.items()}
-        unopened = {node: tickets[node] for node, each in paused.items() if not each.indexes}
+        paused = await _on_nodes(views, pb.SNAPSHOT_STEP_PAUSE, deadline_s, pause_ids)
+        pause_ids = {node: response.ticket for node, response in paused.items()}
+        unopened = {node: pause_ids[node] for node, each in paused.items() if not each.indexes}
         opened = paused | await _on_nodes(views, pb.SNAPSHOT_STEP_OPEN, deadline_s, unopened)
-        await _on_nodes(views, pb.SNAPSHOT_STEP_RESUME, deadline_s, tickets)
+        await _on_nodes(views, pb.SNAPSHOT_STEP_RESUME, deadline_s, pause_ids)
     except (Exception, asyncio.CancelledError):
         await views.close()
         raise
@@ -102,22 +102,29 @@ async def pause_and_open(views: SnapshotViews, deadline_s: float) -> None:
 
 
 async def _on_nodes(
-    views: SnapshotViews, step: pb.SnapshotStep, deadline_s: float, tickets: Mapping[NodeInfo, int]
+    views: SnapshotViews,
+    step: pb.SnapshotStep,
+    deadline_s: float,
+    pause_ids: Mapping[NodeInfo, int],
 ) -> dict[NodeInfo, pb.SnapshotResponse]:
-    """Performs `step` on the nodes of `tickets` concurrently, and returns their responses.
+    """Performs `step` on the nodes of `pause_ids` concurrently, and returns their responses.
 
     Raises the first error without waiting for the other nodes, because the cluster's writes
     may be paused in the meantime.
     """
-    sent = (_send(views, node, step, deadline_s, ticket) for node, ticket in tickets.items())
-    return dict(zip(tickets, await all_or_first_error(sent), strict=True))
+    sent = (_send(views, node, step, deadline_s, pause_id) for node, pause_id in pause_ids.items())
+    return dict(zip(pause_ids, await all_or_first_error(sent), strict=True))
 
 
 async def _send(
-    views: SnapshotViews, node: NodeInfo, step: pb.SnapshotStep, deadline_s: float, ticket: int = 0
+    views: SnapshotViews,
+    node: NodeInfo,
+    step: pb.SnapshotStep,
+    deadline_s: float,
+    pause_id: int = 0,
 ) -> pb.SnapshotResponse:
     timeout_s = min(STEP_S_MAX, max(0.001, deadline_s - views.dispatcher.loop.time()))
     try:
-        return await views.send(node, step, timeout_s, ticket)
+        return await views.send(node, step, timeout_s, pause_id)
     except CallFailed as problem:
         raise AttemptFailed(classify_error(problem, f"{node.node_id} ({node.address})")) from None

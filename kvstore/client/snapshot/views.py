@@ -91,13 +91,13 @@ class SnapshotViews:
     # --- steps
 
     async def send(
-        self, node: NodeInfo, step: pb.SnapshotStep, timeout_s: float, ticket: int = 0
+        self, node: NodeInfo, step: pb.SnapshotStep, timeout_s: float, pause_id: int = 0
     ) -> pb.SnapshotResponse:
         """Asks `node` to perform `step`. Raises CallFailed or ClientClosed."""
         self.dispatcher._check_open()
         request = self._request(step)
         request.partition_ids.extend(self.partitions[node])
-        request.ticket = ticket
+        request.ticket = pause_id
         connection = self.dispatcher.connections.to(node.address)
         return await connection.call(SNAPSHOT, request, timeout_s)
 
@@ -114,7 +114,7 @@ class SnapshotViews:
         self.clocks_ms.update(zip(partitions, response.clocks_ms, strict=True))
         # Later session reads must see nothing older than the snapshot.
         for partition in partitions:
-            self.dispatcher.routing.raise_floor(partition, self.indexes[partition])
+            self.dispatcher.routing.raise_seen_index(partition, self.indexes[partition])
 
     async def _broadcast(self, step: pb.SnapshotStep, timeout_s: float) -> list[NodeInfo]:
         """Sends `step` to all nodes, and returns those that failed, which the next read reports."""

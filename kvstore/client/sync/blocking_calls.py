@@ -222,7 +222,7 @@ class BlockingCalls:
                 try:
                     section = kind()
                     partition = self._add(section, key, deadline_s)
-                    section.bounds = [self.routing.floors[partition]]
+                    section.bounds = [self.routing.seen_indexes[partition]]
                     result = sockets.send_section(self._dispatcher, partition, section, deadline_s)
                     return section.futures[0] if section.complete(result) is None else None
                 finally:

@@ -201,7 +201,7 @@ class DirectSockets:
         if not len(response.statuses) == len(response.results) == 1:
             raise ValueError(f"{len(response.statuses)} sections answered of 1")
         if response.statuses[0] == _OK and response.indexes:
-            dispatcher.routing.raise_floor(partition, response.indexes[0])
+            dispatcher.routing.raise_seen_index(partition, response.indexes[0])
         return response
 
     def _connection_to(self, dispatcher: Dispatcher, node: NodeInfo) -> BlockingConnection:
@@ -282,7 +282,9 @@ def _is_busy(dispatcher: Dispatcher, node: NodeInfo) -> bool:
 def _leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
     """Returns the partition's leader, or None if no node has responded for the partition yet."""
     leader = routing.routes[partition].leader
-    return None if leader is None or not routing.floors[partition] else routing.nodes.get(leader)
+    return (
+        None if leader is None or not routing.seen_indexes[partition] else routing.nodes.get(leader)
+    )
 
 
 def _call_blocking(

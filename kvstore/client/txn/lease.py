@@ -35,12 +35,12 @@ at that moment, because the locks must not hold up others while a partition is d
 class TxnLease:
     """Renews the lease of one transaction, from its creation until `stop`."""
 
-    def __init__(self, dispatcher: Dispatcher, key: bytes, txn_id: bytes, ticket: int) -> None:
-        """`key` is in the primary partition, and `ticket` is that of the transaction's commit."""
+    def __init__(self, dispatcher: Dispatcher, key: bytes, txn_id: bytes, start_index: int) -> None:
+        """`key` is in the primary partition, and `start_index` is that of the commit."""
         self._dispatcher = dispatcher
         self._key = key
         self._id = txn_id
-        self._ticket = ticket
+        self._ticket = start_index
         self._steps: list[tuple[Future[Any], PartitionId, float]] = []
         """The response, partition and start of each step unanswered at the last renewal."""
         self._progress_s = dispatcher.loop.time()

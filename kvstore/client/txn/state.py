@@ -540,7 +540,7 @@ class TxnState:
         try:
             await run.commit(in_order=in_order)
         except TransactionConflict:
-            if not run.had_old_ticket or is_retry:
+            if not run.had_old_start_index or is_retry:
                 raise
             await run.wait_until_resolved()
             if self.now_s >= deadline_s:

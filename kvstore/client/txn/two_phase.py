@@ -106,7 +106,7 @@ class TwoPhaseCommit:
         self.rejected_key: bytes | None = None
         """The key whose write a prepare has rejected, perhaps while the reads did not hold. When
         the primary rejects the commit instead, all reads are checked and locked."""
-        self.had_old_ticket = False
+        self.had_old_start_index = False
         """Whether the commit was refused only because the client had no recent index of the
         primary partition. The refusal has brought such an index."""
         self._lease: TxnLease | None = None
@@ -159,10 +159,10 @@ class TwoPhaseCommit:
         return len(self._cleanups) > _BATCH_RESOLVES_ABOVE
 
     async def _commit(self, in_order: bool) -> dict[PartitionId, StepResult]:
-        ticket = self._dispatcher.indexes.of(self._primary)
+        start_index = self._dispatcher.indexes.of(self._primary)
         if self._may_renew():
             key = self._parts[self._primary].key
-            self._lease = TxnLease(self._dispatcher, key, self._id, ticket)
+            self._lease = TxnLease(self._dispatcher, key, self._id, start_index)
         try:
             results = await (self._prepare_in_order() if in_order else self._prepare(self._others))
         except BaseException:
@@ -173,7 +173,7 @@ class TwoPhaseCommit:
                 self._run_in_background(self._resolve_intents({}, 0, 0))
             raise
         decided: Future[StepResult] = self._dispatcher.loop.create_future()
-        self._run_in_background(self._decide(ticket, results, decided))
+        self._run_in_background(self._decide(start_index, results, decided))
         try:
             # Cancelling the caller must not stop the transaction, which may have committed.
             return results | {self._primary: await asyncio.shield(decided)}
@@ -229,7 +229,7 @@ class TwoPhaseCommit:
 
     async def _decide(
         self,
-        ticket: int,
+        start_index: int,
         results: Mapping[PartitionId, StepResult],
         decided: Future[StepResult],
     ) -> None:
@@ -241,7 +241,7 @@ class TwoPhaseCommit:
         """
         step = Commit(
             self._id,
-            ticket,
+            start_index,
             sum(result.writes for result in results.values()),
             [results[partition].number for partition in self._others],
             [self._parts[partition].key for partition in self._others],
@@ -318,7 +318,7 @@ class TwoPhaseCommit:
             raise undecodable_error(
                 part.key[self._prefix_bytes :], CodecError(str(problem))
             ) from problem
-        self.had_old_ticket = result.status is StepStatus.STALE
+        self.had_old_start_index = result.status is StepStatus.STALE
         raise _conflict_error(part, result, self._prefix_bytes)
 
     def _run_in_background(self, cleanup: Coroutine[Any, Any, None]) -> None:

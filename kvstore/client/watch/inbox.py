@@ -65,7 +65,7 @@ class WatchInbox:
         """Called when a full inbox has space again."""
         self.on_put: Callable[[], None] | None = None
         """Called when changes have been added."""
-        self.raise_floor: Callable[[PartitionId, int], None] | None = None
+        self.raise_seen_index: Callable[[PartitionId, int], None] | None = None
         """A callback that records in the session the log index of each change that is read."""
         self._loop = asyncio.get_running_loop()
         self._items: deque[Item] = deque()
@@ -209,8 +209,8 @@ class WatchInbox:
     def consume(self, change: Change[Any]) -> None:
         """Removes `change`, which `peek` returned, and advances the position past it."""
         _, index = cast("tuple[Change[Any], int]", self._items[0])
-        if self.raise_floor is not None:
-            self.raise_floor(PartitionId(change.partition), index)
+        if self.raise_seen_index is not None:
+            self.raise_seen_index(PartitionId(change.partition), index)
         self._pop()
         if change.is_snapshot:
             self.position.covered = change.key

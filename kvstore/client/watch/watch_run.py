@@ -145,7 +145,7 @@ class WatchRun:
         """Finds the starting revisions, runs any initial scan, and subscribes to the changes."""
         core, options, since = self._core, self._options, self._since
         dispatcher, deadline_s = await core.begin(options.timeout_s)
-        self.inbox.raise_floor = dispatcher.routing.raise_floor
+        self.inbox.raise_seen_index = dispatcher.routing.raise_seen_index
         feeds = feeds_of(core, dispatcher)
         feed = feeds.feed(keys_only=options.keys_only, previous=options.previous)
         key_range = ScanRange(since.start, since.end, keys_only=options.keys_only)

@@ -99,17 +99,17 @@ def find_wrong_values(steps: Sequence[CounterStep]) -> Iterator[WrongValue]:
             continue
         ups, acked_ups, up_proof, downs, acked_downs, down_proof = at_start.pop(event - count)
         own_up, own_down = (size, 0) if amount > 0 else (0, size)
-        floor, ceiling = own_up - down.invoked, up.invoked - own_down
-        if floor + ups <= value <= ceiling - downs:
+        lowest, highest = own_up - down.invoked, up.invoked - own_down
+        if lowest + ups <= value <= highest - downs:
             if (least := value + downs + own_down) > up.least:
                 up.prove(least, (operation, value), operation.returned_ns)
             if (least := ups + own_up - value) > down.least:
                 down.prove(least, (operation, value), operation.returned_ns)
-        elif floor + acked_ups <= value <= ceiling - acked_downs:
-            proof = up_proof if value < floor + ups else down_proof
-            yield WrongValue(operation, value, floor + ups, ceiling - downs, proof)
+        elif lowest + acked_ups <= value <= highest - acked_downs:
+            proof = up_proof if value < lowest + ups else down_proof
+            yield WrongValue(operation, value, lowest + ups, highest - downs, proof)
         else:
-            yield WrongValue(operation, value, floor + acked_ups, ceiling - acked_downs, None)
+            yield WrongValue(operation, value, lowest + acked_ups, highest - acked_downs, None)
 
 
 class CounterBounds:

@@ -39,7 +39,7 @@ _LOWERED_LIMITS: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (open_transactions, "ABANDONED_AFTER_MS", (1, 100)),
     (open_transactions, "ABORTS_KEPT_MS", (100, 1000)),
     (steps, "INTENTS_MAX", (1, 4)),
-    (steps, "TXN_STATUSES_MAX", (3, 8)),  # the floor and a lease must leave room for a commit
+    (steps, "TXN_STATUSES_MAX", (3, 8)),  # the minimum start index, a lease, and a commit
     (recent_changes, "REVISIONS", (16, 256)),
     (feeds, "REDIRECTS_PER_TICK", (1,)),
     (feeds, "MANY_CALLS_MIN", (1,)),

@@ -66,10 +66,10 @@ class LocalSnapshot:
     """
 
     def __init__(
-        self, user: str, ticket: int, replicas: Sequence[Replica], now_s: float, pause_s: float
+        self, user: str, pause_id: int, replicas: Sequence[Replica], now_s: float, pause_s: float
     ) -> None:
         self.user: Final = user
-        self.ticket: Final = ticket
+        self.pause_id: Final = pause_id
         """Identifies the pause. A delayed copy of the request may start another pause with the same
         snapshot id."""
         self.replicas: Final = replicas
@@ -128,11 +128,11 @@ class ClusterSnapshots(HostPart):
             )
 
     def pause(
-        self, user: str, snapshot_id: int, ticket: int, groups: Sequence[GroupId]
+        self, user: str, snapshot_id: int, pause_id: int, groups: Sequence[GroupId]
     ) -> LocalSnapshot:
         """Starts this node's part of a cluster-wide snapshot by pausing the writes of `groups`.
 
-        `ticket` identifies this pause, because a delayed copy of the request could start
+        `pause_id` identifies this pause, because a delayed copy of the request could start
         another pause with the same `snapshot_id`. Raises Unavailable if this node does not lead
         all of `groups` or if the id is in use. Raises ResourceExhausted if a limit is reached.
         """
@@ -144,7 +144,7 @@ class ClusterSnapshots(HostPart):
             raise ResourceExhausted("snapshots have used up their share of time; writes come first")
         now_s, commit_s = self._monotonic_s(), self._commit_s()
         pause_s = min(DISTANT_PAUSE_S_MAX, max(PAUSE_S_MAX, PAUSE_ROUND_TRIPS_MAX * commit_s))
-        snapshot = LocalSnapshot(user, ticket, replicas, now_s, pause_s)
+        snapshot = LocalSnapshot(user, pause_id, replicas, now_s, pause_s)
         self._snapshots[user, snapshot_id] = snapshot
         own_budget = self._user_budgets.setdefault(user, PauseBudget(USER_COOLDOWN_FACTOR))
         for budget in (self._budget, own_budget):
@@ -166,11 +166,11 @@ class ClusterSnapshots(HostPart):
             raise Unavailable("a leader changed while the snapshot was taken")
         return replica
 
-    def require_paused(self, user: str, snapshot_id: int, ticket: int) -> LocalSnapshot:
+    def require_paused(self, user: str, snapshot_id: int, pause_id: int) -> LocalSnapshot:
         """Returns the snapshot if its write pause was never interrupted; otherwise raises
         Unavailable."""
         snapshot = self._snapshots.get((user, snapshot_id))
-        if snapshot is None or not snapshot.is_pausing or snapshot.ticket != ticket:
+        if snapshot is None or not snapshot.is_pausing or snapshot.pause_id != pause_id:
             raise Unavailable("writes pause only briefly, and the snapshot took longer")
         for replica in snapshot.replicas:
             if self._leader_replica(replica.group) is not replica:

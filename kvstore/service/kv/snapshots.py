@@ -103,19 +103,19 @@ class SnapshotCalls:
 
     async def _pause(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
         """Pauses writes to the requested partitions, and waits until everything proposed so far is
-        applied. The response has a random ticket that identifies this pause in later steps.
+        applied. The response has a random id that identifies this pause in later steps.
 
         Without prepared transactions, nothing can change here until writes resume. So the views
         are opened at once, which shortens the pause by a round trip.
         """
-        ticket = self._random.getrandbits(64)
-        pause = (user, request.snapshot_id, ticket)
+        pause_id = self._random.getrandbits(64)
+        pause = (user, request.snapshot_id, pause_id)
         snapshot = self._snapshots.pause(*pause, self._groups(request))
         await self._wait_until_applied(
             snapshot, [replica.core.last_index for replica in snapshot.replicas]
         )
         if _has_transactions(snapshot):
-            return pb.SnapshotResponse(ticket=ticket)
+            return pb.SnapshotResponse(ticket=pause_id)
         return self._open_views(self._snapshots.require_paused(*pause))
 
     async def _open(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
@@ -134,7 +134,7 @@ class SnapshotCalls:
         self._snapshots.open_views(snapshot)
         views = [snapshot.views[replica.group] for replica in snapshot.replicas]
         return pb.SnapshotResponse(
-            ticket=snapshot.ticket,
+            ticket=snapshot.pause_id,
             indexes=[view.applied_index for view in views],
             revisions=[view.revision for view in views],
             clocks_ms=[self._this_node.host.clock_ms(replica) for replica in snapshot.replicas],

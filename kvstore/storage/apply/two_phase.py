@@ -172,7 +172,7 @@ class TwoPhaseApplier:
     def _commit(self, argument: bytes, index: Index, clock_ms: int) -> StepResult:
         """Commits the transaction in its primary partition, and applies the local part."""
         step = decode_commit(argument)
-        refusal = self._refusal_to_continue(step.id, step.ticket, index)
+        refusal = self._refusal_to_continue(step.id, step.start_index, index)
         if refusal is not None:
             return refusal
         conflict = self._conflict(claims_of(step.transaction)) if len(self._intents) else None
@@ -193,11 +193,13 @@ class TwoPhaseApplier:
             )
         return StepResult(StepStatus.DONE, index, writes, step.id, result.rest)
 
-    def _refusal_to_continue(self, txn_id: bytes, ticket: int, index: Index) -> StepResult | None:
+    def _refusal_to_continue(
+        self, txn_id: bytes, start_index: int, index: Index
+    ) -> StepResult | None:
         """Returns None if the transaction is certainly undecided, or else the response that refuses
         its commit or renewal.
 
-        A stored lease, even an expired one, makes the `ticket` unnecessary: the first renewal has
+        A stored lease, even an expired one, makes `start_index` unnecessary: the first renewal has
         passed this check, and a later abort would have replaced the lease. So a long commit does
         not become stale when the partition forgets the aborts of other transactions.
 
@@ -205,7 +207,7 @@ class TwoPhaseApplier:
         """
         txn_status = self._txn_statuses.get(txn_id)
         if txn_status is None:
-            is_stale = ticket < self._txn_statuses.floor
+            is_stale = start_index < self._txn_statuses.min_start_index
             return StepResult(StepStatus.STALE, index) if is_stale else None
         if not txn_status.is_decided:
             return None
@@ -218,8 +220,8 @@ class TwoPhaseApplier:
 
     def _renew(self, argument: bytes, index: Index, clock_ms: int) -> StepResult:
         """Starts or extends the lease of an undecided transaction."""
-        txn_id, ticket, lease_ms = decode_renew(argument)
-        refusal = self._refusal_to_continue(txn_id, ticket, index)
+        txn_id, start_index, lease_ms = decode_renew(argument)
+        refusal = self._refusal_to_continue(txn_id, start_index, index)
         if refusal is not None:
             return refusal
         lease = self._txn_statuses.get(txn_id)

@@ -10,10 +10,10 @@ lease of a transaction that it has yet to decide.
 intents  keyspace prefix | 16 bytes id     u64 index | u64 clock ms | argument of the prepare
          keyspace prefix | id | u16 number the same for a piece; the number is big-endian
 statuses keyspace prefix | 16 bytes id     codec/steps.py
-         keyspace prefix | floor           also a status: its index is the floor
+         keyspace prefix | "floor"         also a status, with the minimum start index
 ```
 
-The *floor* is the log index of the latest abort whose status has been deleted (invariant T3).
+The *minimum start index* is that of the latest abort whose status has been deleted (invariant T3).
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ PIECES_BYTES_MAX: Final = LARGE_BYTES_MAX + (4 << 20)
 """The limit on the size of these pieces, each of which repeats a key of the primary partition."""
 _SHARES: Final = 2
 """A partition has room for this many transactions of the maximum size."""
-_FLOOR: Final = b"floor"
+_MIN_START_KEY: Final = b"floor"
 _INTENT: Final = Struct("<QQ")
 
 T = TypeVar("T")
@@ -468,16 +468,16 @@ class TxnStatuses(StagedTable[TxnStatus]):
 
     def transactions(self) -> list[tuple[bytes, TxnStatus]]:
         """Returns the id and the status of each transaction."""
-        return [(name, txn_status) for name, txn_status in self.items() if name != _FLOOR]
+        return [(name, txn_status) for name, txn_status in self.items() if name != _MIN_START_KEY]
 
     @property
-    def floor(self) -> int:
+    def min_start_index(self) -> int:
         """The log index of the latest abort whose status record has been deleted.
 
         A transaction that began to commit before this index is refused, because it may be one
         of the aborted transactions that the partition has forgotten.
         """
-        txn_status = self.get(_FLOOR)
+        txn_status = self.get(_MIN_START_KEY)
         return 0 if txn_status is None else txn_status.index
 
     def make_space(self, limit: int) -> bool:
@@ -498,8 +498,8 @@ class TxnStatuses(StagedTable[TxnStatus]):
     def forget(self, name: bytes, index: int) -> None:
         """Deletes the status of transaction `name` if it was decided at log index `index`.
 
-        If the transaction was aborted, raises `floor` to `index`. Transactions that began
-        before `floor` cannot commit, so the abort stays in effect without its status.
+        If the transaction was aborted, raises `min_start_index` to `index`. Transactions that began
+        before `min_start_index` cannot commit, so the abort stays in effect without its status.
 
         Enforces invariant T3 of docs/internals/protocols.md.
         """
@@ -507,12 +507,12 @@ class TxnStatuses(StagedTable[TxnStatus]):
         if txn_status is None or not txn_status.is_decided or txn_status.index != index:
             return
         self.set(name, None)
-        if txn_status.kind is TxnStatusKind.ABORTED and index > self.floor:
-            self.set_floor(index)
+        if txn_status.kind is TxnStatusKind.ABORTED and index > self.min_start_index:
+            self.set_min_start_index(index)
 
-    def set_floor(self, index: int) -> None:
+    def set_min_start_index(self, index: int) -> None:
         """Prevents all transactions that began before log index `index` from committing."""
-        self.set(_FLOOR, TxnStatus(TxnStatusKind.ABORTED, index))
+        self.set(_MIN_START_KEY, TxnStatus(TxnStatusKind.ABORTED, index))
 
     def _is_abort(self, name: bytes, index: int) -> bool:
         txn_status = self.get(name)
@@ -527,7 +527,7 @@ class TxnStatuses(StagedTable[TxnStatus]):
             if txn_status is not None and txn_status.kind is TxnStatusKind.LEASED:
                 self.leases += change
         super()._put(name, value)
-        if value is not None and value.kind is TxnStatusKind.ABORTED and name != _FLOOR:
+        if value is not None and value.kind is TxnStatusKind.ABORTED and name != _MIN_START_KEY:
             heappush(self._aborts, (value.index, name))
         if len(self._aborts) > 2 * len(self):
             self._aborts = list({each for each in self._aborts if self._is_abort(each[1], each[0])})

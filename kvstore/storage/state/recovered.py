@@ -39,9 +39,9 @@ def fast_forward_partition(
         if public_txn_name(intent.step.id) not in committed:
             state.intents.set(name, None)
     for name, txn_status in state.txn_statuses.transactions():
-        if not txn_status.is_decided:  # a lease would exempt its transaction from the floor
+        if not txn_status.is_decided:  # a lease would override the minimum start index
             state.txn_statuses.set(name, None)
-    state.txn_statuses.set_floor(index)
+    state.txn_statuses.set_min_start_index(index)
     state.write_tables(batch)
     position = encode_position(index, index, term, state.clock_ms, state.forgotten_through)
     batch.put(state.state_key, position)

@@ -51,7 +51,7 @@ def test_the_leader_serves_linearizable_reads_and_any_replica_weaker_ones() -> N
     }
 
 
-def test_session_reads_need_a_replica_that_has_applied_the_floor() -> None:
+def test_session_reads_need_a_replica_that_has_applied_the_seen_index() -> None:
     found = explain_key(b"k", status(n2=6, n3=7), 7, None)
     assert reads(found)["session"] == (("n1", "n3"), True)
     assert "index 7 or later; n2 cannot now" in found["reads"]["session"]["why"]

@@ -140,7 +140,7 @@ async def test_linearizable_reads_and_receipts_come_from_nodes(
     assert cluster.calls == calls + 4
 
 
-async def test_a_cache_hit_has_a_receipt_and_advances_the_session_floor(
+async def test_a_cache_hit_has_a_receipt_and_advances_the_seen_index(
     near: AsyncClient, kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     one, other = cluster.keys_of(1, 2)

@@ -262,7 +262,7 @@ async def test_a_token_is_confirmed_by_followers_while_nobody_leads(
         assert second.index_of(b"key") == revision + 1
 
 
-async def test_min_index_overrides_the_floor_of_a_session_read(
+async def test_min_index_overrides_the_seen_index_of_a_session_read(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")

@@ -98,7 +98,7 @@ async def test_a_multi_key_read_that_no_replica_can_serve_reports_why(
 
 
 @pytest.mark.parametrize("read", READS)
-async def test_a_multi_key_session_read_sends_the_floor_of_each_partition(
+async def test_a_multi_key_session_read_sends_the_seen_index_of_each_partition(
     filled: AsyncClient, cluster: FakeCluster, read: Any
 ) -> None:
     await read(filled, "session")

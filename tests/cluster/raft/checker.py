@@ -274,8 +274,8 @@ class Checker:
 
     def _check_read(self, read: ReadState) -> None:
         self.reads_served += 1
-        floor = self._reads.pop(read.context)
-        assert read.index >= floor, f"a read at {read.index} misses entries up to {floor}"
+        minimum = self._reads.pop(read.context)
+        assert read.index >= minimum, f"a read at {read.index} misses entries up to {minimum}"
 
     def on_tick(self, member: Member) -> None:
         """Checks that a leader's match index for a known follower never decreases, and that a

@@ -162,7 +162,7 @@ async def test_closing_during_a_commit_reports_the_outcome_and_leaks_no_task(
         assert isinstance(outcome, OutcomeUnknown | TransactionResult)
 
 
-async def test_a_watched_change_raises_the_session_floor_while_a_transaction_is_open(
+async def test_a_watched_change_raises_the_seen_index_while_a_transaction_is_open(
     cluster: LocalCluster, kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The open transaction keeps the stream's own index behind the change."""
@@ -173,7 +173,7 @@ async def test_a_watched_change_raises_the_session_floor_while_a_transaction_is_
     async def after_a_change(*arguments: Any) -> None:
         await kv.put(key, "1")
         await anext(changes)
-        indexes.extend(each._core.dispatcher.routing.floors[partition] for each in clients)
+        indexes.extend(each._core.dispatcher.routing.seen_indexes[partition] for each in clients)
         await decide(*arguments)
 
     partition = (await kv.locate(key)).partition

@@ -39,11 +39,11 @@ class Register:
             if reply.status is SectionStatus.OK:
                 self.acknowledged = number
             self.write = None
-        for floor, reply in self.reads:
+        for minimum, reply in self.reads:
             if reply.status is SectionStatus.OK:
                 found = int(value_of(reply) or b"0")
-                assert floor <= found <= self.highest_sent, f"read {found} after {floor}"
-        self.reads = [(floor, reply) for floor, reply in self.reads if reply.response is None]
+                assert minimum <= found <= self.highest_sent, f"read {found} after {minimum}"
+        self.reads = [(minimum, reply) for minimum, reply in self.reads if reply.response is None]
 
 
 class Faults:

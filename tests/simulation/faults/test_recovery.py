@@ -155,8 +155,10 @@ def prepare(stage: ClusterDriver, kv: AsyncClient[bytes]) -> int:
     return step(stage, kv, OperationKind.PREPARE, OTHER, data).number
 
 
-def commit(stage: ClusterDriver, kv: AsyncClient[bytes], ticket: int, intent: int) -> StepStatus:
-    data = encode_commit(Commit(TXN, ticket, 1, [intent], [OTHER], writing(PRIMARY)))
+def commit(
+    stage: ClusterDriver, kv: AsyncClient[bytes], start_index: int, intent: int
+) -> StepStatus:
+    data = encode_commit(Commit(TXN, start_index, 1, [intent], [OTHER], writing(PRIMARY)))
     return step(stage, kv, OperationKind.COMMIT, PRIMARY, data).status
 
 
@@ -275,10 +277,10 @@ def test_a_ttl_keeps_its_remaining_time_across_a_recovery(stage: ClusterDriver) 
 def test_a_late_commit_is_refused_if_its_intent_may_be_lost(stage: ClusterDriver) -> None:
     kv = start_with_data(stage)
     lose_and_recover = leave_n1_behind(stage)
-    ticket, intent = kv.index_of(PRIMARY), prepare(stage, kv)
+    start_index, intent = kv.index_of(PRIMARY), prepare(stage, kv)
     lose_and_recover()
 
-    assert commit(stage, kv, ticket, intent) is StepStatus.STALE
+    assert commit(stage, kv, start_index, intent) is StepStatus.STALE
     assert values(stage, kv) == [b"old", b"old"]
 
 

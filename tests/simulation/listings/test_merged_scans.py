@@ -123,7 +123,9 @@ def test_receipts_and_the_session_cover_each_partition(stage, program):
         (number, each.applied_index, each.term, each.revision) for number, each in enumerate(states)
     ]
     assert {each.node for each in receipts} == {reader.sent[-1][0]}
-    assert reader.kv._core.dispatcher.routing.floors == [each.applied_index for each in states]
+    assert reader.kv._core.dispatcher.routing.seen_indexes == [
+        each.applied_index for each in states
+    ]
 
 
 def test_a_listing_counts_as_a_read_of_each_partition(stage, program):

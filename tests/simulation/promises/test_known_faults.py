@@ -66,14 +66,14 @@ def test_a_rejection_after_outdated_reads_is_found(monkeypatch):
 def test_conflicts_of_new_clients_are_found(monkeypatch):
     commit = TwoPhaseCommit._commit
 
-    async def with_an_old_ticket(self, in_order):
+    async def with_an_old_start_index(self, in_order):
         self._dispatcher.indexes._applied.clear()
         try:
             return await commit(self, in_order)
         finally:
-            self.had_old_ticket = False
+            self.had_old_start_index = False
 
-    monkeypatch.setattr(TwoPhaseCommit, "_commit", with_an_old_ticket)
+    monkeypatch.setattr(TwoPhaseCommit, "_commit", with_an_old_start_index)
     add_first_calls(monkeypatch)
     assert "it took too long" in seeds.first_failure(PROFILES["mixed"], is_small, tuple).detail
 

@@ -58,7 +58,7 @@ def test_the_first_commit_succeeds_after_an_abort_was_forgotten(stage, is_new, m
     dying.start_until(both, has_step(OperationKind.COMMIT))
     dying.end_process()
     state = replica_of(stage.leader(3), 3).state
-    stage.until(lambda: state.txn_statuses.floor)
+    stage.until(lambda: state.txn_statuses.min_start_index)
 
     async def count_both():
         async with caller.kv.begin() as txn:

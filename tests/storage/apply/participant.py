@@ -60,12 +60,12 @@ class Participant(Partition):
         self,
         *steps: Step,
         name: bytes = T,
-        ticket: int = 1 << 40,
+        start_index: int = 1 << 40,
         reads: tuple[Comparison, ...] = (),
         writes: int = 1,
     ) -> StepResult:
         transaction = PartitionTransaction(reads, operations(*steps), Operations())
-        step = Commit(name, ticket, writes, [7], [b"elsewhere"], transaction)
+        step = Commit(name, start_index, writes, [7], [b"elsewhere"], transaction)
         return self.step(OperationKind.COMMIT, encode_commit(step), 1000)
 
     def resolve(self, intent: int, writes: int, name: bytes = T) -> StepResult:

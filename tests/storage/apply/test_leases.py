@@ -76,13 +76,13 @@ def test_a_renewal_revives_no_transaction_even_if_its_abort_was_forgotten(primar
     assert primary.renew(0) is ABORTED
     primary.forget(T, aborted_at)
     assert primary.renew(0) is StepStatus.STALE
-    assert primary.commit(put(K, b"new"), ticket=1).status is StepStatus.STALE
+    assert primary.commit(put(K, b"new"), start_index=1).status is StepStatus.STALE
 
 
 def test_a_leased_transaction_commits_although_other_aborts_were_forgotten(primary):
     primary.renew(0)
     primary.forget(U, primary.abort(U).number)
-    assert primary.commit(put(K, b"new"), ticket=1).status is DONE
+    assert primary.commit(put(K, b"new"), start_index=1).status is DONE
 
 
 def test_leases_leave_room_for_decisions(primary, monkeypatch):
@@ -91,12 +91,12 @@ def test_leases_leave_room_for_decisions(primary, monkeypatch):
     assert primary.commit(put(K, b"new"), name=U).status is DONE
 
 
-def test_the_simulators_smallest_table_has_room_beside_the_floor_and_a_lease(primary, monkeypatch):
+def test_the_simulators_smallest_table_has_room_for_a_commit_beside_a_lease(primary, monkeypatch):
     (limits,) = [values for _, name, values in _LOWERED_LIMITS if name == "TXN_STATUSES_MAX"]
     monkeypatch.setattr(two_phase, "TXN_STATUSES_MAX", min(limits))
     primary.renew(0)
     primary.forget(bytes(16), primary.abort(bytes(16)).number)
-    assert primary.commit(put(K, b"new"), name=U, ticket=1 << 40).status is DONE
+    assert primary.commit(put(K, b"new"), name=U, start_index=1 << 40).status is DONE
 
 
 def test_leases_cannot_fill_the_table_by_evicting_aborts(primary, monkeypatch):

@@ -142,7 +142,10 @@ class ReplicaWithModel:
         assert {
             name for name, _ in state.txn_statuses.transactions()
         } == expected.txn_statuses.keys()
-        assert (state.revision, state.txn_statuses.floor) == (expected.revision, expected.floor)
+        assert (state.revision, state.txn_statuses.min_start_index) == (
+            expected.revision,
+            expected.min_start_index,
+        )
         assert {each.prefix: each.owner for each in state.read_only.entries} == expected.owners
         expiring = {(key, each.expiry_ms) for key, each in expected.records.items()}
         assert set(state.expiries.due(1 << 40, 100)) == {each for each in expiring if each[1]}

@@ -208,13 +208,13 @@ def test_the_primary_partition_decides_a_transaction_once(partition: Participant
 
 
 def test_an_aborted_transaction_never_commits(partition: Participant) -> None:
-    ticket = partition.state.applied_index
+    start_index = partition.state.applied_index
     index = partition.abort().number
-    assert partition.commit(put(K, b"new"), ticket=ticket).status is STATUS.ABORTED
+    assert partition.commit(put(K, b"new"), start_index=start_index).status is STATUS.ABORTED
     partition.step(OperationKind.FORGET, encode_forget(T, index))
-    assert partition.commit(put(K, b"new"), ticket=ticket).status is STATUS.STALE
+    assert partition.commit(put(K, b"new"), start_index=start_index).status is STATUS.STALE
     assert partition.value() == b"old"
-    assert partition.commit(put(K, b"new"), ticket=index, name=U).status is STATUS.DONE
+    assert partition.commit(put(K, b"new"), start_index=index, name=U).status is STATUS.DONE
 
 
 @pytest.mark.parametrize(
@@ -270,11 +270,14 @@ def test_the_oldest_aborts_are_evicted_from_a_full_txn_status_table(
     partition: Participant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(steps, "TXN_STATUSES_MAX", 3)
-    ticket = partition.state.applied_index
+    start_index = partition.state.applied_index
     assert partition.commit(put(K, b"new"), name=b"C" * 16).status is STATUS.DONE
     for number in range(4):
         assert partition.abort(bytes([number]) * 16).status is STATUS.ABORTED
-    assert partition.commit(put(K, b"x"), name=bytes(16), ticket=ticket).status is STATUS.STALE
+    assert (
+        partition.commit(put(K, b"x"), name=bytes(16), start_index=start_index).status
+        is STATUS.STALE
+    )
     assert partition.abort(b"C" * 16).status is STATUS.COMMITTED
 
 

@@ -122,7 +122,7 @@ class LargeCommit(TwoPhaseCommit):
 
     async def _wait_for_turn(self, slots: _CommitSlots) -> None:
         """Takes one of the client's `slots`. Also reads from the primary partition, which gives the
-        commit a recent ticket: an old one would be refused after all pieces."""
+        commit a recent start index: an old one would be refused after all pieces."""
         dispatcher = self._dispatcher
         try:
             async with asyncio.timeout_at(self._deadline.end_s):

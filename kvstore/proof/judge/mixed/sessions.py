@@ -21,7 +21,7 @@ _PartitionOrKey = int | bytes
 """A partition or a single key."""
 
 
-class _Floor(NamedTuple):
+class _SeenRevision(NamedTuple):
     """The highest revision of a partition or key that a client saw, and the call that saw it."""
 
     revision: int = 0
@@ -38,18 +38,18 @@ def check_sessions(
     the `id()` of each such call to the key state that the call produced. Raises
     Contradiction.
     """
-    floors: dict[tuple[int, int], dict[_PartitionOrKey, _Floor]] = defaultdict(
-        lambda: defaultdict(_Floor)
+    seen_revisions: dict[tuple[int, int], dict[_PartitionOrKey, _SeenRevision]] = defaultdict(
+        lambda: defaultdict(_SeenRevision)
     )
     in_flight: list[tuple[int, int, list[tuple[_PartitionOrKey, int]]]] = []
     for number, (operation, call) in enumerate(calls):
         while in_flight and in_flight[0][0] < operation.invoked_ns:
             _, ended, seen = heappop(in_flight)
             witness, its_call = calls[ended]
-            of_session = floors[witness.client, its_call.session]
+            of_session = seen_revisions[witness.client, its_call.session]
             for scope, revision in seen:
                 if revision > of_session[scope].revision:
-                    of_session[scope] = _Floor(revision, witness)
+                    of_session[scope] = _SeenRevision(revision, witness)
         if call.staleness_s is not None or _OUTSIDE_SESSIONS.intersection(call.features):
             continue
         if call.writes or call.refusal is not None:
@@ -57,7 +57,8 @@ def check_sessions(
         else:
             reads = reads_of(operation, call, writes)
             seen = [
-                _check_session_read(each, floors[operation.client, call.session]) for each in reads
+                _check_session_read(each, seen_revisions[operation.client, call.session])
+                for each in reads
             ]
         heappush(in_flight, (operation.returned_ns or 0, number, [*seen, *call.revisions.items()]))
 
@@ -75,18 +76,22 @@ def _written_revisions(
 
 
 def _check_session_read(
-    read: KeyRead, floors: Mapping[_PartitionOrKey, _Floor]
+    read: KeyRead, seen_revisions: Mapping[_PartitionOrKey, _SeenRevision]
 ) -> tuple[_PartitionOrKey, int]:
-    """Checks that a session read is no older than what its session had seen (`floors`).
+    """Checks that a session read is no older than what its session had seen (`seen_revisions`).
 
     Returns the read's partition, and the oldest revision that explains the read. Raises
     Contradiction if there is none.
     """
     timeline, end_ns = read.timeline, read.operation.returned_ns or inf
-    floor = max(floors[timeline.partition], floors[read.accesses[0].key], key=lambda x: x.revision)
-    first, end = timeline.at_revision(floor.revision).start, timeline.between(-inf, end_ns).stop
+    newest = max(
+        seen_revisions[timeline.partition],
+        seen_revisions[read.accesses[0].key],
+        key=lambda x: x.revision,
+    )
+    first, end = timeline.at_revision(newest.revision).start, timeline.between(-inf, end_ns).stop
     position = next(read.matching_positions(range(first, end), end_ns), None)
     if position is None:
-        period = f"since revision {floor.revision}, which the session had seen,"
-        raise read.contradiction(range(first, end), period, floor.operation)
+        period = f"since revision {newest.revision}, which the session had seen,"
+        raise read.contradiction(range(first, end), period, newest.operation)
     return timeline.partition, timeline.states[position].revision

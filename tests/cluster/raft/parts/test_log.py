@@ -129,7 +129,7 @@ def test_a_later_last_term_beats_a_longer_log(
 
 
 @pytest.mark.parametrize(
-    ("index", "term", "floor", "expected"),
+    ("index", "term", "matched", "expected"),
     [
         (5, 3, 0, 5),
         (5, 2, 0, 3),
@@ -142,9 +142,9 @@ def test_a_later_last_term_beats_a_longer_log(
     ],
 )
 def test_find_conflict_by_term_returns_the_last_index_without_a_higher_term(
-    index: int, term: int, floor: int, expected: int
+    index: int, term: int, matched: int, expected: int
 ) -> None:
-    assert Host(LOG).log.find_conflict_by_term(index, term, floor) == expected
+    assert Host(LOG).log.find_conflict_by_term(index, term, matched) == expected
 
 
 @given(

@@ -178,15 +178,15 @@ class LogTwin(RuleBasedStateMachine):
         low = self.twin.compacted + low % (len(held) - self.twin.compacted)
         assert list(self.log.entries(low + 1, bytes_max)) == fitting(held[low:], bytes_max)
 
-    @rule(index=SMALL, term=SMALL, floor=SMALL)
-    def find_conflict_by_term(self, index: int, term: int, floor: int) -> None:
-        """Compares the result with a linear search down to `floor`."""
+    @rule(index=SMALL, term=SMALL, matched=SMALL)
+    def find_conflict_by_term(self, index: int, term: int, matched: int) -> None:
+        """Compares the result with a linear search down to `matched`."""
         twin = self.twin
-        floor = max(floor % (len(twin.entries) + 1), twin.compacted)
+        matched = max(matched % (len(twin.entries) + 1), twin.compacted)
         expected = min(index, len(twin.entries))
-        while expected > floor and twin.term(expected) > term:
+        while expected > matched and twin.term(expected) > term:
             expected -= 1
-        assert self.log.find_conflict_by_term(index, term, floor) == max(expected, floor)
+        assert self.log.find_conflict_by_term(index, term, matched) == max(expected, matched)
 
     @rule(index=SMALL, term=SMALL)
     def compare(self, index: int, term: int) -> None:
