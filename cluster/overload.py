@@ -50,6 +50,8 @@ _WINDOW_MIN: Final = 1.0
 _KEYS_PER_TICKET: Final = 64
 """Bulk writes need no ticket, and would take all the capacity that a smaller window frees. So the
 window keeps one ticket for this many keys that are read or written."""
+_READ_KEYS_MAX: Final = 512
+"""No more reads count for that, or transactions that read many keys would open their own window."""
 _GRANTS_PER_WINDOW: Final = 3
 _GAIN_PER_S: Final = 0.7
 """A ticket causes work for a second or more, so faster corrections would overshoot."""
@@ -118,6 +120,8 @@ class Served(NamedTuple):
     keys: int
     """The keys that were read or written, not counting scans."""
     pages: int
+    read_keys: int = 0
+    """Those of the `keys` that were read."""
 
 
 class _Rate:
@@ -144,7 +148,7 @@ class TicketRate:
         that has drawn on the next ticks."""
         self._last_s = self._calm_from_s = 0.0
         self._target_s = TARGET_S
-        self._keys, self._pages = _Rate(), _Rate()
+        self._keys, self._read_keys, self._pages = _Rate(), _Rate(), _Rate()
 
     def tick(
         self, now_s: float, own_s: float, peers_s: float, served: Served, *, has_waiters: bool
@@ -164,7 +168,9 @@ class TicketRate:
             self._window, self._target_s = window_max / _OPERATIONS_PER_TICKET, TARGET_S
         elif error < 1 or (has_waiters and self._window < window_max):
             self._window *= error ** (_GAIN_PER_S * step_s)
-        self._window = max(_WINDOW_MIN, keys / _KEYS_PER_TICKET, self._window)
+        read_keys = self._read_keys.update(served.read_keys, elapsed_s) * self._target_s
+        bulk_keys = keys - max(0.0, read_keys - _READ_KEYS_MAX)
+        self._window = max(_WINDOW_MIN, bulk_keys / _KEYS_PER_TICKET, self._window)
         if own_s > OVERLOAD_S or (has_waiters and delay_s >= TARGET_S_MIN):
             self._calm_from_s = now_s + CALM_S
         self.is_overloaded = now_s < self._calm_from_s

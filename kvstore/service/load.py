@@ -134,7 +134,8 @@ class LoadTracker:
     @property
     def served(self) -> Served:
         """The keys and the pages of scans so far."""
-        return Served(sum(self.reads) + sum(self.writes) - self._pages, self._pages)
+        read_keys = sum(self.reads) - self._pages
+        return Served(read_keys + sum(self.writes), self._pages, read_keys)
 
     def record_batch(
         self,

@@ -52,14 +52,13 @@ def test_two_late_ticks_show_a_burst():
     assert delay_after([0.001, 0.2, 0.3], open_calls=50, calls_per_s=500)[-1] > OVERLOAD_S
 
 
-def tickets_per_s(own_s, peers_s=0.0, work_s=3.0, keys=0):
+def tickets_per_s(own_s, peers_s=0.0, work_s=3.0, keys=0, reads=0):
     """Returns the rate of tickets after ten seconds of these delays, and of endless demand."""
     rate, granted = TicketRate(), 0
     for tick in range(1, 221):
         delay_s = 2 * OVERLOAD_S if tick == 20 else own_s if tick > 20 else 0.1
-        rate.tick(
-            tick * TICK_S, delay_s, peers_s, Served(keys * tick, 500 * tick), has_waiters=tick > 20
-        )
+        served = Served((keys + reads) * tick, 500 * tick, reads * tick)
+        rate.tick(tick * TICK_S, delay_s, peers_s, served, has_waiters=tick > 20)
         while rate.is_overloaded and (count := rate.take(5, work_s)):
             granted += count * (tick > 200)
     return granted
@@ -85,6 +84,10 @@ def test_some_tickets_are_issued_at_any_delay():
 
 def test_bulk_writes_leave_room_for_work_that_needs_tickets():
     assert tickets_per_s(1.0, keys=100) > 2 * tickets_per_s(1.0)
+
+
+def test_transactions_that_read_many_keys_do_not_open_their_own_window():
+    assert tickets_per_s(2.0, reads=500) < 10 < tickets_per_s(2.0, keys=500)
 
 
 def test_an_overload_ends_after_a_calm_second():

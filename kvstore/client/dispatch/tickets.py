@@ -48,10 +48,9 @@ WAITERS_MAX: Final = 100_000
 _INQUIRY_WAITERS_MIN: Final = 6
 """A client with fewer waiters may be one of hundreds, whose map refreshes would add to the load."""
 _TRANSIT_S_MIN: Final = 0.2
-_PAUSE_S: Final = 2.0
 _PAUSES: Final = (0.6, 2.0)
 """After a request has waited in vain, the client pauses for a multiple in this range of its wait,
-or of _PAUSE_S if that is less."""
+or of the wait under the default timeout if that is less."""
 _ASK: Final = BATCH.slow()
 
 
@@ -194,7 +193,8 @@ class Tickets:
                     _release(waiters, len(waiters), has_ticket=False)
                 else:
                     # With hundreds of clients, the requests alone would take half of the capacity.
-                    await asyncio.sleep(min(left_s, _PAUSE_S) * self._random.uniform(*_PAUSES))
+                    waited_s = min(left_s, WORK_S / WORK_SHARE - WORK_S)
+                    await asyncio.sleep(waited_s * self._random.uniform(*_PAUSES))
         finally:
             del self._requests[address]
 

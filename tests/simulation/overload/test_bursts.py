@@ -7,6 +7,7 @@ import pytest
 
 from kvstore import OutcomeUnknown, Unavailable
 from kvstore.client.admin.health import summarize_health
+from kvstore.proof.judge.finding import Violation
 from tests.simulation.overload.load import CALLS, FEW_CALLERS, TIMEOUT_S, a_load
 
 pytestmark = pytest.mark.timeout(900)
@@ -102,6 +103,23 @@ def test_a_holder_keeps_and_releases_its_lock_and_the_status_names_the_overload(
         load.stage.wait(TIMEOUT_S + 2)
         status = load.run(load.clients[0].status())
         assert (status.overloaded_nodes, summarize_health(status).sentence) == ((), "All is well")
+
+
+BEGINS_TOO_MUCH = pytest.mark.xfail(
+    raises=Violation,
+    reason="the work that begins before the excess is evident makes the leader step down",
+)
+
+
+@pytest.mark.parametrize("clients", [FEW_CLIENTS, pytest.param(100, marks=BEGINS_TOO_MUCH)])
+def test_a_hot_partition_is_served_in_a_sudden_burst(clients):
+    def update(kv, pick):
+        return kv.update(f"{{hot}}{pick(100_000)}", lambda _old: b"new")
+
+    with a_load(clients, partitions=6) as load:
+        load.limit(0.04)
+        capacity = load.repeat(update, FEW_CALLERS, 4)
+        assert load.offer(update, 5 * capacity, BURST_S) >= 0.5 * capacity
 
 
 def test_new_clients_are_served_in_a_burst():
