@@ -10,7 +10,6 @@ from asyncio import Future
 from collections.abc import Callable
 from itertools import compress, count, repeat
 from operator import gt
-from typing import Final
 
 from kvstore.client.consistency import Consistency, Receipt
 from kvstore.client.dispatch.deadlines import set_idle_timeout
@@ -22,9 +21,6 @@ from kvstore.client.scan.scan_part import LivePageSource, PageSource
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.merged_page import MERGED_BYTES_MAX, MERGED_KEYS_MAX, MergedPage
 from kvstore.codec.scan import Page, Scan, encode_scan
-
-_LEVEL_BYTES_MAX: Final = 8 << 10
-"""A listing of one level must not read many keys below one name."""
 
 
 class MergedRequest:
@@ -77,10 +73,10 @@ def request_merged(
     partition = dispatcher.routing.merged_scans.next_partition(dispatcher.partitions)
     if partition is None:
         return None
-    limit, bytes_max = min(rest.limit or 0, MERGED_KEYS_MAX + 1), MERGED_BYTES_MAX
-    if rest.separator:
-        limit, bytes_max = 0, _LEVEL_BYTES_MAX
-    query = Scan(rest.start, rest.end, limit, bytes_max, rest.keys_only, rest.reverse, counts)
+    limit = 0 if rest.separator else min(rest.limit or 0, MERGED_KEYS_MAX + 1)
+    query = Scan(
+        rest.start, rest.end, limit, MERGED_BYTES_MAX, rest.keys_only, rest.reverse, counts
+    )
     return MergedRequest(dispatcher, pages, partition, query)
 
 

@@ -33,6 +33,7 @@ from kvstore.client.scan.merged import MergedRequest, MergedRows, request_merged
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan_part import (
     LEVEL_KEYS_MIN,
+    LEVEL_TOTAL_KEYS_MIN,
     VIEW_ACTION_TIMEOUT_S,
     LivePageSource,
     PageSource,
@@ -239,7 +240,7 @@ class ScanMerger:
         )
         limit = 0
         if key_range.separator:
-            limit = LEVEL_KEYS_MIN
+            limit = max(LEVEL_KEYS_MIN, LEVEL_TOTAL_KEYS_MIN // len(scanned))
         elif key_range.limit is not None:
             enough = limit_per_partition(min(key_range.limit, _LIMIT_MAX), len(scanned))
             limit = min(key_range.limit, enough)

@@ -27,9 +27,8 @@ STAGE_S_MAX: Final = 40.0
 """The longest that a job reads from one scan. The cluster's history must reach back that far."""
 _QUICK_START_S: Final = 0.5
 LEVEL_KEYS_MIN: Final = 64
-"""The keys in the first and smallest page of a scan that lists one level."""
-_KEYS_PER_REQUEST: Final = 128
-"""The smallest page, with its request, costs a node about as much as reading this many keys."""
+LEVEL_TOTAL_KEYS_MIN: Final = 256
+"""The fewest keys that a scan of one level requests from each partition, and from all together."""
 
 
 class PageSource(Protocol):
@@ -111,6 +110,7 @@ class PartitionScan:
         self._pages = pages
         self._rest = rest
         self._query = query
+        self._first_limit = query.limit
         self.revision = revision
         """The snapshot's revision. None until the first page has arrived."""
         self.has_view = query.view != 0
@@ -171,10 +171,11 @@ class PartitionScan:
         have so many keys that another request is cheaper than reading them, and grow otherwise.
         """
         names = list(dict.fromkeys(map(self._rest.name_of, page.keys)))
-        limit = _KEYS_PER_REQUEST * (len(names) - 1)
+        # A request costs a node about as much as reading the keys of the first page.
+        limit = 2 * self._first_limit * (len(names) - 1)
         if self._rest.limit is not None:
             limit = min(limit, self._rest.limit * len(page.keys) // len(names))
-        self._query = replace(self._query, limit=max(LEVEL_KEYS_MIN, limit))
+        self._query = replace(self._query, limit=max(self._first_limit, limit))
         return names
 
     async def _await_page(self, page: Future[Page]) -> Page:
