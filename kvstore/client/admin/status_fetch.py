@@ -55,10 +55,12 @@ class _Problem(NamedTuple):
 
 _Responses = dict[NodeId, admin_pb2.StatusResponse | _Problem]
 """Each node's status response, or the reason why there is none."""
+_DERIVED_FIELDS: Final = frozenset(
+    ("node_id", "replica", "address", "leads", "problem", "problem_kind", "is_heard")
+)
+"""The NodeStatus fields that the client fills in. The response must have all others."""
 _REPORTED_FIELDS: Final = [
-    each.name
-    for each in fields(NodeStatus)
-    if each.name != "node_id" and each.name in admin_pb2.StatusResponse.DESCRIPTOR.fields_by_name
+    each.name for each in fields(NodeStatus) if each.name not in _DERIVED_FIELDS
 ]
 """The NodeStatus fields that are copied from the response fields of the same name."""
 
