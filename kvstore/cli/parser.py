@@ -24,7 +24,7 @@ from kvstore.parsing.values import DURATION_S_MAX, UNITS_S, parse_duration
 
 N = TypeVar("N", int, float)
 
-_WIDTH_MIN, _WIDTH_MAX = 40, 100
+_WIDTH_MIN, _WIDTH_DEFAULT, _WIDTH_MAX = 40, 80, 100
 _EXAMPLES: Final = "\nexamples:\n"
 _NUMBER: Final = re.compile(r"-[\d.]")
 _PRINTED_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}[+-][\d:]+")
@@ -311,7 +311,7 @@ class _HelpFormatter(argparse.HelpFormatter):
         with suppress(OSError):  # not a terminal
             columns = os.get_terminal_size(1).columns
         # Some terminals report zero columns.
-        width = min(columns or _WIDTH_MAX, _WIDTH_MAX)
+        width = min(columns or _WIDTH_DEFAULT, _WIDTH_MAX)
         super().__init__(prog, max_help_position=32, width=max(width - 1, _WIDTH_MIN))
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:

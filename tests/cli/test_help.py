@@ -19,8 +19,7 @@ def test_every_command_is_listed_once_under_a_heading(command: Command) -> None:
     assert sorted(listed) == sorted(subcommands())
 
 
-def test_the_overview_suggests_a_first_command_and_fits_80_columns(command, monkeypatch):
-    monkeypatch.setattr("kvstore.cli.parser._WIDTH_MAX", 80)  # as in a terminal of that width
+def test_the_overview_suggests_a_first_command_and_fits_80_columns(command):
     text = command("--help").out.decode()
     assert "kvstore local up" in text
     assert [line for line in text.splitlines() if len(line) > 80] == []

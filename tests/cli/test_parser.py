@@ -88,7 +88,7 @@ def test_times_sizes_and_numbers_have_units_and_bounds() -> None:
                 convert(text)
 
 
-@pytest.mark.parametrize(("columns", "widest"), [(0, 99), (50, 49), (5, 40), (300, 99)])
+@pytest.mark.parametrize(("columns", "widest"), [(0, 79), (50, 49), (5, 40), (300, 99)])
 def test_help_fits_the_terminal_within_a_minimum_and_maximum_width(
     monkeypatch: pytest.MonkeyPatch, columns: int, widest: int
 ) -> None:
