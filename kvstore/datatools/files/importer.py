@@ -185,7 +185,8 @@ class _ReadAhead:
 def describe_speed(records: int, elapsed_s: float) -> tuple[str, dict[str, object]]:
     """Returns the duration and rate of a transfer, as text and as fields of a JSON result."""
     rate = records / elapsed_s if elapsed_s > 0 else 0.0
+    unit = "record" if round(rate) == 1 else "records"
     return (
-        f"in {elapsed_s:.1f} s ({rate:,.0f} records/s)",
+        f"in {elapsed_s:.1f} s ({rate:,.0f} {unit}/s)",
         {"seconds": round(elapsed_s, 3), "records_per_second": round(rate)},
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import io
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -10,6 +11,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final
 
+from kvstore.console.printing import counted
 from kvstore.datatools.files.row_formulas import unescape_formula
 from kvstore.datatools.files.row_json import LineError, NumberedRow, parse_json
 from kvstore.datatools.files.row_layout import (
@@ -25,9 +27,11 @@ from kvstore.datatools.files.row_layout import (
 ROW_CHARACTERS_MAX: Final = 34 << 20
 """The size limit of a row. It fits a 16 MiB value of double quotes, with key and framing."""
 _SNIFFED_CHARACTERS: Final = 1 << 20
+_SNIFFED_LINES: Final = 100
 _SEP_DIRECTIVE: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
 """A first line that tells Excel the delimiter."""
 _QUOTED: Final = re.compile(r'"[^"]*"?')
+_NEEDS_QUOTES: Final = re.compile(r"[\t\r\n]")
 _BASE64_CELL: Final = re.compile(re.escape(BASE64_PREFIX) + r'\s*+"[^"]*+"\s*+\}\s*+')
 _NO_QUOTES_HINT: Final = "give --no-quotes if double quotes are ordinary characters in this file"
 _SPACES_WARNING: Final = (
@@ -61,13 +65,24 @@ def csv_rows(
         rows = chain([(line, first)], rows)
     for line, row in rows:
         if len(row) < len(names) or "".join(row[len(names) :]).strip(" "):
-            hint = "put a cell that holds the delimiter or a line break in double quotes"
-            if layout.quotes is False:
-                hint = "with --no-quotes, no cell can hold the delimiter or a line break"
-            if mapper.is_native and not layout.header and len(row) > len(names):
-                hint += "; to drop the other cells, choose columns by --key 1 and --value 2"
-            raise LineError(line, f"{len(row)} cells for {len(names)} columns: {hint}")
+            hint = _width_advice(row, len(names), layout, mapper)
+            cells, columns = counted(len(row), "cells"), counted(len(names), "columns")
+            raise LineError(line, f"{cells} for {columns}: {hint}")
         yield line, dict(zip(names, map(_decode_cell, row), strict=False))
+
+
+def _width_advice(row: list[str], columns: int, layout: FileLayout, mapper: RowMapper) -> str:
+    """Says what to do about a row with more or fewer cells than `columns`."""
+    if len(row) > columns and sum(map(bool, row)) == columns:
+        return "write one delimiter between two cells; a second one adds an empty cell"
+    hint = "put a cell that holds the delimiter or a line break in double quotes"
+    if layout.quotes is False:
+        hint = "with --no-quotes, no cell can hold the delimiter or a line break"
+    if len(row) < columns:
+        return f"add any missing delimiter, or name the right one with --delimiter; {hint}"
+    if mapper.is_native and not layout.header:
+        hint += "; to drop the other cells, choose columns by --key 1 and --value 2"
+    return hint
 
 
 def _without_repeated_headers(
@@ -109,7 +124,7 @@ def _cells(
     quote shows that the file is padded with spaces.
     """
     before, first = -1, ""
-    while not first.strip("\ufeff\r\n\t ,;|"):
+    while _is_empty_line(first, layout):
         before, first = before + 1, next(lines, "")
         if not first:
             return
@@ -117,8 +132,12 @@ def _cells(
     delimiter = layout.delimiter or ("\t" if kind is FileFormat.TSV else None)
     if directive := _SEP_DIRECTIVE.fullmatch(first):
         before, first, delimiter = before + 1, next(lines, ""), directive[1]
-    delimiter = delimiter or _detect_delimiter(first, before + 1)
-    reader = _RowReader(chain([first], lines), before, delimiter, quotes=layout.quotes is not False)
+    sample = [first]
+    if delimiter is None:
+        if not layout.header and (len(_delimiters_in(first)) > 1 or first.count('"') % 2):
+            _extend_sample(sample, lines)
+        delimiter = _detect_delimiter(sample, before + 1, layout, warn)
+    reader = _RowReader(chain(sample, lines), before, delimiter, quotes=layout.quotes is not False)
     # Many programs write TSV without quoting. An export, recognized by its TTL column, does quote.
     is_export = first.rstrip().endswith(f"\t{TTL_FIELD}")
     may_be_plain = layout.quotes is None and delimiter == "\t" and not is_export
@@ -130,12 +149,14 @@ def _cells(
                 f"double quotes join lines that look like rows of their own; {_NO_QUOTES_HINT}, or"
                 " --quotes if they enclose cells",
             )
-        if not is_padded and any(reader.spaces):
+        # Without quoting, no cell can hold a tab or a line break.
+        may_be_plain = may_be_plain and not _NEEDS_QUOTES.search("".join(row))
+        if not is_padded and any(spaces := reader.skipped_spaces(row)):
             is_padded = reader.has_padded_quote or (is_header and not reader.is_blank)
             if not is_padded:
-                if any(map(all, zip(reader.spaces, row, strict=True))):
+                if any(map(all, zip(spaces, row, strict=True))):
                     warn(_SPACES_WARNING)
-                row = [spaces + cell for spaces, cell in zip(reader.spaces, row, strict=True)]
+                row = list(map(str.__add__, spaces, row))
         if any(row) and not reader.is_blank:
             is_header = False
             yield reader.line, row
@@ -153,10 +174,10 @@ class _RowReader:
         """The line in which the current row begins."""
         self.is_blank = False
         """Whether the current row has only white space and delimiters."""
-        self.spaces: list[str] = []
-        """The spaces that were skipped before each cell of the current row."""
         self.has_padded_quote = False
-        """Whether any opening quote so far has followed a space."""
+        """Whether `skipped_spaces` has found a space before an opening quote."""
+        self._first_line, self._further_lines = "", io.StringIO()
+        """The text of the current row."""
         self._before = before
         self._delimiter = delimiter
         self._characters = self._delimiters = self._cells = self._lines = 0
@@ -180,9 +201,10 @@ class _RowReader:
     def next_row(self) -> list[str] | None:
         """Returns the cells of the next row, or None at the end. Raises LineError."""
         self.line = self._before + self._rows.line_num + 1
+        if self._lines > 1:
+            self._further_lines = io.StringIO()
         self._characters = self._delimiters = self._cells = self._lines = 0
         self._delimiter_counts.clear()
-        self.spaces.clear()
         try:
             return next(self._rows, None)
         except csv.Error as problem:
@@ -199,6 +221,18 @@ class _RowReader:
         counts = self._delimiter_counts
         return self._lines > 1 and len(counts) == 1 and min(counts) >= cells - 1
 
+    def skipped_spaces(self, row: list[str]) -> list[str]:
+        """Returns the spaces that were skipped before each cell of the current `row`, if any."""
+        if self._cell_start is None:
+            return []
+        text = self._delimiter + self._first_line + self._further_lines.getvalue()
+        padded = self._delimiter + " "
+        if padded not in text or text.count(padded) == "\n".join(row).count(padded):
+            return []  # any such spaces are within quoted cells
+        cells = self._cell_start.findall(text)
+        self.has_padded_quote = ' "' in text and any(map(all, cells))
+        return [spaces for spaces, _quote in cells]
+
     def _check_line_limits(self, text: str) -> str:
         self._characters += len(text)
         if self._characters > ROW_CHARACTERS_MAX:
@@ -212,22 +246,15 @@ class _RowReader:
         if self._delimiters >= COLUMNS_MAX:  # most of them may be within quoted cells
             # Every line of a row but the first begins within a quoted cell.
             self._count_cells(f'"{text}' if self._lines else text)
-        self._note_spaces(text)
+        if self._lines:
+            self._further_lines.write(text)
+        else:
+            self._first_line = text
         self._lines += 1
         self.is_blank = not text.replace(self._delimiter, "").strip()
         if delimiters or text.strip():
             self._delimiter_counts.add(delimiters)
         return text
-
-    def _note_spaces(self, text: str) -> None:
-        if self._cell_start is None or (self._lines and '"' not in text):
-            return
-        reopening = '"' if self._lines else ""
-        cells = self._cell_start.findall(self._delimiter + reopening + text)
-        for spaces, quote in cells[len(reopening) :]:
-            self.spaces.append(spaces)
-            if spaces and quote:
-                self.has_padded_quote = True
 
     def _count_cells(self, text: str) -> None:
         at = 0
@@ -237,14 +264,42 @@ class _RowReader:
                 raise LineError(self.line, f"the row has more than {COLUMNS_MAX} cells")
 
 
-def _detect_delimiter(first: str, line: int) -> str:
-    """Detects the delimiter in the first line. A tab wins, since column names contain no tabs."""
-    bare = _QUOTED.sub("", first[:_SNIFFED_CHARACTERS])
-    found = "\t" if "\t" in bare else "".join(each for each in ",;|" if each in bare)
-    if len(found) > 1:
+def _is_empty_line(text: str, layout: FileLayout) -> bool:
+    """Returns whether a line before the first row has no cells, whatever the delimiter is."""
+    if text.strip("\ufeff\r\n\t ,;|"):
+        return False
+    return layout.header or len(_delimiters_in(text)) <= 1
+
+
+def _delimiters_in(text: str) -> list[str]:
+    """Returns the usual delimiters that occur in `text` outside double quotes, a tab first."""
+    bare = _QUOTED.sub("", text[:_SNIFFED_CHARACTERS])
+    return [each for each in "\t,;|" if each in bare]
+
+
+def _extend_sample(sample: list[str], lines: Iterator[str]) -> None:
+    while len(sample) < _SNIFFED_LINES and sum(map(len, sample)) < _SNIFFED_CHARACTERS:
+        if not (text := next(lines, "")):
+            return
+        sample.append(text)
+
+
+def _detect_delimiter(
+    sample: list[str], line: int, layout: FileLayout, warn: Callable[[str], None]
+) -> str:
+    """Returns the delimiter that all rows in the lines `sample` have. Of several, a tab wins."""
+    rows = re.split("[\r\n]+", _QUOTED.sub("", "".join(sample)[:_SNIFFED_CHARACTERS]))
+    in_first = _delimiters_in(rows[0]) or [","]
+    whole = [row for row in rows[:-1] if row.strip()]
+    found = [each for each in in_first if all(each in row for row in whole)] or in_first
+    if len(found) > 1 and found[0] != "\t":
         choices = " or ".join(f"--delimiter '{each}'" for each in found)
         raise LineError(line, f"several characters may be the delimiter: give {choices}")
-    return found or ","
+    if len(in_first) > 1 and found != ["\t"] and not layout.header:
+        warn(
+            f"several characters may be the delimiter; if it is not {found[0]!r}, give --delimiter"
+        )
+    return found[0]
 
 
 def _column_names(row: list[str], line: int, mapper: RowMapper) -> list[str]:
@@ -262,7 +317,9 @@ def _column_names(row: list[str], line: int, mapper: RowMapper) -> list[str]:
         nested = [each for each in mapper.key_fields if each.partition(".")[0] in names]
         mapper.to_entry(dict.fromkeys(names + nested, "1"))
     except ValueError as problem:
-        hint = "if this line does not name the columns, delete it or give --no-header"
+        hint = "give --no-header if this line holds data, or delete it if it is a title"
+        if len(names) == 1:
+            hint += "; if it has several columns, name their delimiter with --delimiter"
         raise LineError(line, f"{problem}; {hint}") from problem
     return names
 

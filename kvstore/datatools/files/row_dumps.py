@@ -111,7 +111,9 @@ def _is_etcd_response(fields: Mapping[str, object]) -> bool:
 
 
 def _not_a_dump_error(line: int, dump: DumpFormat, fields: Mapping[str, object]) -> LineError:
-    hint = dump_hint(fields, besides=dump) or "omit --format to import plain JSON, CSV or TSV"
+    hint = dump_hint(fields, besides=dump) or (
+        "omit --format to import plain JSON, CSV or TSV, without decoding base64"
+    )
     return LineError(line, f"this is not the output of `{_COMMANDS[dump]}`; {hint}")
 
 

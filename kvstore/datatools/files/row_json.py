@@ -203,6 +203,8 @@ class JsonStream:
             end = len(self._text.rstrip()) if is_last else len(self._text) - _SCALAR_CHARACTERS
             is_cut = problem.pos >= end or problem.msg.startswith("Unterminated")
             message = f"not JSON: {problem.msg}, column {problem.colno}"
+            if problem.lineno > 1:
+                message += f" of line {self.line + problem.lineno - 1}"
             if is_cut and scanner.exceeded_limit:
                 message = (
                     f"a row has more than {scanner.exceeded_limit}. If it holds the rows, take"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -214,7 +215,10 @@ class RowMapper:
             if name:
                 part = _field(fields, name)
                 if isinstance(part, dict) and part and part.keys() != {"base64"}:
-                    raise ValueError(f"{name} is an object; {_key_advice(fields, name, part)}")
+                    advice = _key_advice(fields, name, part)
+                    if self.is_native:  # with --key alone, the whole row would become the value
+                        advice += "; give that as --key, together with --value value"
+                    raise ValueError(f"{name} is an object; {advice}")
                 if part in ("", None) or (isinstance(part, list | dict) and not part):
                     raise ValueError(f"{name} is empty, and the key needs it: fill it in")
                 key += field_bytes(part, name)
@@ -314,9 +318,11 @@ def _check_native_fields(fields: Mapping[str, object]) -> None:
             " with --key, and the value's with --value"
         )
     if more := [name for name in fields if name not in _NATIVE_FIELDS]:
+        is_ttl = more[0].lower().startswith(("ttl", "expir"))
+        advice = f"; for keys that expire, write {TTL_FIELD}, in milliseconds" if is_ttl else ""
         raise ValueError(
             f"the row has {abbreviated(more[0]) or 'a field without a name'} beside key, value and"
-            f" {TTL_FIELD}; --value value leaves that out"
+            f" {TTL_FIELD}; --value value leaves that out{advice}"
         )
 
 
@@ -329,7 +335,10 @@ def _list_field_names(fields: Mapping[str, object]) -> str:
     for whole_name, value in islice(fields.items(), _LISTED_MAX):
         name = abbreviated(whole_name)
         has_rows = isinstance(value, list) and value and isinstance(value[0], dict)
-        names.append(f"{name} (jq .{name} prints its rows)" if has_rows else name or "''")
+        if has_rows:
+            path = f".{name if name.isascii() and name.isidentifier() else dump_json(name)}"
+            name += f" (jq {shlex.quote(path)} prints its rows; jq before 1.7 rounds long numbers)"
+        names.append(name or "''")
     return ", ".join(names + ["…"] * (len(fields) > _LISTED_MAX)) or "none"
 
 
@@ -365,6 +374,6 @@ def _ttl_ms(fields: Mapping[str, object]) -> int:
     ):
         raise ValueError(
             f"{TTL_FIELD} is {abbreviated(repr(given))}; it must be a number from 1 to"
-            f" {_TTL_MS_MAX}"
+            f" {_TTL_MS_MAX}, in milliseconds, or null for a key that does not expire"
         )
     return int(number)

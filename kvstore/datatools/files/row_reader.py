@@ -20,7 +20,13 @@ from kvstore.datatools.files.input_directory import PARQUET_SIGNATURE, InputDire
 from kvstore.datatools.files.input_file import DECOMPRESSION_ERRORS, InputFile
 from kvstore.datatools.files.row_dumps import dump_hint, dump_rows
 from kvstore.datatools.files.row_json import LineError, NumberedRow, json_rows
-from kvstore.datatools.files.row_layout import FileFormat, FileLayout, RowMapper, format_of
+from kvstore.datatools.files.row_layout import (
+    TTL_FIELD,
+    FileFormat,
+    FileLayout,
+    RowMapper,
+    format_of,
+)
 from kvstore.errors import ConfigurationError
 
 _CHUNK_CHARACTERS: Final = 256 << 10
@@ -70,10 +76,15 @@ def read_rows(
             if hint:
                 warn(hint)
                 hint = ""
+            if not count and TTL_FIELD not in fields and TTL_FIELD in map(str.lower, fields):
+                warn(
+                    f"the keys will not expire; to give them TTLs, write {TTL_FIELD} in lower case"
+                )
             yield row
     except ValueError as problem:
         at = problem.line if isinstance(problem, LineError) else line
-        reason = f"{hint}; {problem}" if hint else problem
+        # Any other advice for a dump would store its base64 as text.
+        reason = hint or problem
         raise ConfigurationError(f"{file.name}, {noun} {at}: {reason}") from problem
     except MemoryError:
         raise ConfigurationError(
@@ -172,7 +183,7 @@ def _parquet_rows(
 
 def _validated_chunks(chunks: Iterator[str], encoding: str) -> Iterator[str]:
     """Yields `chunks`, and raises LineError at the first damaged or wrongly encoded line."""
-    line = 1
+    line, has_decoded = 1, False
     try:
         for chunk in chunks:
             wrong = None if chunk.isascii() else _UNDECODED.search(chunk)
@@ -189,8 +200,9 @@ def _validated_chunks(chunks: Iterator[str], encoding: str) -> Iterator[str]:
                 if whole:  # an empty string would signal the end of the file
                     yield whole
                 line += whole.count("\n")
-                raise LineError(line, _encoding_error_message(encoding))
+                raise LineError(line, _encoding_error_message(encoding, is_mixed=has_decoded))
             yield chunk
+            has_decoded = has_decoded or not chunk.isascii()
             line += chunk.count("\n")
     except UnicodeDecodeError as problem:
         raise LineError(line, _encoding_error_message(encoding)) from problem
@@ -198,6 +210,11 @@ def _validated_chunks(chunks: Iterator[str], encoding: str) -> Iterator[str]:
         raise LineError(line, f"{_DAMAGED}: {problem}") from problem
 
 
-def _encoding_error_message(encoding: str) -> str:
+def _encoding_error_message(encoding: str, *, is_mixed: bool = False) -> str:
     name = encoding.removesuffix("-sig").upper()
-    return f"not {name}; save the file as UTF-8, or name its encoding: --encoding windows-1252"
+    if is_mixed and name == "UTF-8":  # another encoding would garble the earlier lines
+        return "not UTF-8, although earlier lines are; correct the characters of this line"
+    return (
+        f"not {name}; save the file as UTF-8, or name its encoding: --encoding windows-1252 fits"
+        " only Western European text from Windows"
+    )

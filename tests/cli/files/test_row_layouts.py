@@ -111,11 +111,11 @@ def test_non_string_values_become_json_and_nan_becomes_null(tmp_path: Path) -> N
         ("a;b,c\n1;2,3\n", {"key": "a"}, "line 1: several characters may be the delimiter: give "),
         ("a,a\n1,2\n", {"key": "a"}, "line 1: 2 columns have the name 'a'"),
         ("a,b\n\n1,2,3\n", {"key": "a"}, "line 3: 3 cells for 2 columns: put a cell that holds"),
-        ("a\tb\n1\tx\ny\n", {"key": "a"}, "line 3: 1 cells for 2 columns: put a cell that holds"),
+        ("a\tb\n1\tx\ny\n", {"key": "a"}, "line 3: 1 cell for 2 columns: add any missing"),
         ("a,b\n1,2\n,3\n", {"key": "a"}, "line 3: a is empty, and the key needs it"),
         ('a,b\n"1" x,2\n', {"key": "a"}, "line 2: ',' expected after '\"'; write double quotes"),
         ('a,b\n1,2\n3,"4\n5,6\n', {"key": "a"}, "line 3: a cell begins with a double quote and do"),
-        ("Cities\nid,b\n1,2\n", {"key": "id"}, "line 1: there is no field id among Cities; if thi"),
+        ("Cities\nid,b\n1,2\n", {"key": "id"}, "line 1: there is no field id among Cities; give -"),
         ("id,b\n1,2\n", {}, "line 1: the row has id, b, not key and value: name the key's field"),
         (
             "PK\3\4",

@@ -1,12 +1,16 @@
 """An import keeps the spaces that programs write, and ignores the padding that people type."""
 
 import csv
+import io
 import random
+import re
+from itertools import islice
 
 import pytest
 
 from kvstore.datatools.files import importer
 from kvstore.datatools.files.row_layout import FileLayout
+from kvstore.errors import ConfigurationError
 from tests.cli.files.test_row_layouts import read, refusal, rows_of
 
 
@@ -30,6 +34,39 @@ def test_an_import_reads_the_cells_that_python_has_written(
     if "rows of only white space are skipped" in capsys.readouterr().err:
         rows = [row for row in rows if "".join(row).strip() or row in found]
     assert found == rows
+
+
+def is_ambiguous(text, message):
+    """Returns whether `text` can be read in a second way, for the cause that `message` names."""
+    if "several characters may be the delimiter" in message:
+        rows = [row for row in re.sub('"[^"]*"', "", text).splitlines() if row.strip()]
+        return sum(all(each in row for row in rows) for each in "\t,;|") > 1
+    return "double quotes join lines" in message and re.search("\t.*[\r\n]+.*\t", text)
+
+
+@pytest.mark.parametrize("header", [True, False])
+@pytest.mark.parametrize("dialect", ["excel", "excel-tab", "unix"])
+def test_a_plain_import_detects_the_dialect_or_names_the_ambiguity(
+    tmp_path, capsys, dialect, header
+):
+    draw, path, ambiguous = random.Random(f"{dialect}{header}"), tmp_path / "rows", 0
+
+    def cell():
+        return "".join(draw.choices("   aä1\"',;|\t\r\n\\", k=draw.randint(0, 5)))
+
+    for _ in range(200):
+        keys = islice(filter(str.strip, iter(cell, None)), draw.randint(1, 12))
+        rows, text = [(key, cell()) for key in keys], io.StringIO()
+        csv.writer(text, dialect).writerows([("key", "value")] * header + rows)
+        try:
+            found = read(path, text.getvalue(), header=header)
+        except ConfigurationError as problem:
+            found = problem
+        warnings = capsys.readouterr().err
+        if found != dict(rows):
+            assert is_ambiguous(text.getvalue(), f"{warnings}{found}"), rows
+            ambiguous += 1
+    assert ambiguous <= 20
 
 
 @pytest.mark.parametrize(
