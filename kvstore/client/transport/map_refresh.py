@@ -11,6 +11,7 @@ from weakref import ref
 
 from kvstore.client.transport.channel import GET_MAP
 from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.node_delays import FAILOVER_S
 from kvstore.client.transport.retry import BACKOFF_S_MAX, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.errors import FOUNDED_BY_MISTAKE
 from kvstore.cluster.ids import PartitionId
@@ -158,7 +159,9 @@ class MapRefresher:
 
     def _stretched_s(self, usual_s: float) -> float:
         timer_s = self._delays.timer_s(usual_s)
-        return max(usual_s, self._delays.failover_timer_s(timer_s, self._avoid, 0.0))
+        if self._delays.may_have_hung(self._avoid):
+            timer_s = min(timer_s, FAILOVER_S / 3)  # the election may end at any moment
+        return max(usual_s, timer_s)
 
     def _candidates(self) -> list[str]:
         """Returns all addresses in random order, with the least promising ones last."""

@@ -113,17 +113,18 @@ class NodeDelays:
     def failover_timer_s(self, timer_s: float, suspects: Container[str], timeout_s: float) -> float:
         """Returns when to ask other nodes about the leaders at the addresses `suspects`.
 
-        That is after `timer_s`. If only the suspects are overloaded, they may have hung since, so
-        a call with `timeout_s` keeps half of that time for a new leader.
+        That is after `timer_s`. If the suspects may have hung, a call with `timeout_s` keeps half
+        of that time for a new leader.
         """
-        overloaded = self.overloaded()
-        if (
-            overloaded
-            and all(address in suspects for address in overloaded)
-            and not self.is_crowded()
-        ):
+        if self.may_have_hung(suspects):
             return min(timer_s, max(FAILOVER_S, timeout_s / 2))
         return timer_s
+
+    def may_have_hung(self, suspects: Container[str]) -> bool:
+        """Returns whether the only signs of an overload are reports of the silent `suspects`."""
+        overloaded = self.overloaded()
+        are_all_suspects = all(address in suspects for address in overloaded)
+        return bool(overloaded) and are_all_suspects and not self.is_crowded()
 
     def note(self, address: str) -> str:
         """Returns what an error adds to the `address` of a node, if the cluster is overloaded."""

@@ -193,6 +193,20 @@ def test_the_report_of_a_hung_node_does_not_delay_a_failover(overload, call):
         assert overload.stage.result(task)
 
 
+def test_a_client_that_asked_for_leaders_before_the_election_soon_asks_again(overload):
+    program = overload.begin(hot := overload.stage.leader(0))
+    hot.pause()
+    reading = program.start(program.kv.get(KEY, timeout_s=1.4))
+    overload.stage.wait(0.3)
+
+    async def ask():
+        dispatcher = program.kv._core.dispatcher
+        await dispatcher.refresher.request(*dispatcher.delays.overloaded())
+
+    program.run(ask())
+    assert overload.stage.result(reading) == b"old"
+
+
 @pytest.mark.xfail(
     raises=Unavailable, reason="only a client with several waiters looks for leaders"
 )
