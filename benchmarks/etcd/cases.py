@@ -16,7 +16,10 @@ from benchmarks.support.clients import ClientProcess, kvstore_clients
 from benchmarks.support.local import plan
 from kvstore.proof.bench.workloads import GET, PUT, batch_workload
 
-PEERS: Final = ("etcd", "valkey")
+ETCD_FROM_PYTHON: Final = "etcd-python"
+ETCDS: Final = {"etcd": "etcd from Go", ETCD_FROM_PYTHON: "etcd from Python"}
+"""The names and titles of the etcd clusters, which differ only in their callers."""
+PEERS: Final = (*ETCDS, "valkey")
 """The stores other than kvstore."""
 CONNECTIONS: Final = 4
 """The callers in Go share this many connections to kvstore, and at most as many etcd clients."""
@@ -26,11 +29,15 @@ BATCH: Final = 64
 _WORKLOADS: Final = {"put": PUT, "get": GET, "txn": batch_workload(BATCH)}
 _VALKEY_CALLERS_MIN: Final = 16
 """With fewer callers, a write to Valkey waits up to a second for a replica's next report."""
-_BLOCKING_LOAD: Final = str(Path(__file__).with_name("blocking_load.py"))
+_BLOCKING_LOADS: Final = {
+    # With -P, the interpreter imports its own installation of kvstore, in any directory.
+    "kvstore": ("-P", str(Path(__file__).with_name("blocking_load.py"))),
+    ETCD_FROM_PYTHON: ("-m", "benchmarks.etcd.python_etcd_load"),
+}
 
 
 class ClientKind(Enum):
-    """How callers reach kvstore. The callers of the other stores are always goroutines."""
+    """How callers reach kvstore."""
 
     ASYNC_CLIENT = auto()
     CLIENT = auto()
@@ -53,10 +60,11 @@ class Case:
     groups: tuple[str, ...] = ()
     """The names of the GROUPS to which the case belongs."""
 
-    @property
-    def suits_valkey(self) -> bool:
-        """Whether Valkey can run this case without waiting for a timer."""
-        return self.callers * self.processes >= _VALKEY_CALLERS_MIN and self.call != "txn"
+    def suits(self, store: str) -> bool:
+        """Returns whether `store` takes part in this case."""
+        if store == "valkey":
+            return self.callers * self.processes >= _VALKEY_CALLERS_MIN and self.call != "txn"
+        return store != ETCD_FROM_PYTHON or self.via is ClientKind.CLIENT
 
 
 GROUPS: Final = {"everyday": "all 19 everyday calls", "slow": "the ten slow calls"}
@@ -119,14 +127,14 @@ class RunSize:
 
 
 class BlockingClients:
-    """Processes with one `Client` each, which serve many runs on one cluster.
+    """Processes with one Python client each, which serve many runs on one cluster.
 
     They share a session, like the workers of a web server. Linux may divide the CPU among sessions
-    first, and etcd's callers have only one.
+    first, and the callers in Go have only one.
     """
 
-    def __init__(self, endpoints: str, python: str) -> None:
-        self._command = (python, "-P", _BLOCKING_LOAD, endpoints)
+    def __init__(self, endpoints: str, python: str, store: str = "kvstore") -> None:
+        self._command = (python, *_BLOCKING_LOADS[store], endpoints)
         self._processes: list[ClientProcess] = []
 
     def assign(self, case: Case, size: RunSize, seed: int) -> list[ClientProcess]:
@@ -155,7 +163,7 @@ def start_clients(
     seed: int,
     python: str = sys.executable,
 ) -> list[ClientProcess]:
-    """Starts the client processes of one run on kvstore or one of PEERS.
+    """Starts the client processes of one run on kvstore, etcd or Valkey.
 
     `program` is the load generator in Go, and `python` runs the Python clients.
     """

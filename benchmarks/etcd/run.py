@@ -7,11 +7,13 @@ The stores are:
   kvstore        this installation, with default settings; always takes part
   gathered       the same, with all leaders on one node
   one-partition  the same, with one Raft group, as etcd has
-  etcd           3.5 or later
+  etcd           3.5 or later, called by goroutines of one Go process
+  etcd-python    the same, with a Python client in each process, if the extra `bench` is installed
   valkey         if `valkey-server` is on the PATH. Valkey syncs every write and waits for one
                  replica's sync, but its reads are not linearizable
 
 --build adds another installation of kvstore. `make bench-etcd` adds the checkout as `interpreted`.
+If a client process fails, or after Ctrl-C, the finished cases are saved as NAME-failed.
 
 examples:
   python -m benchmarks etcd --only everyday --stores etcd --seconds 1
@@ -27,6 +29,8 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
+from importlib.metadata import version
+from importlib.util import find_spec
 from pathlib import Path
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -36,6 +40,8 @@ from benchmarks.etcd.cases import (
     CALLERS_PER_ETCD_CLIENT,
     CASES,
     CONNECTIONS,
+    ETCD_FROM_PYTHON,
+    ETCDS,
     GROUPS,
     PEERS,
     BlockingClients,
@@ -50,13 +56,20 @@ from benchmarks.etcd.floor import floor_us
 from benchmarks.etcd.tables import Runs, page
 from benchmarks.etcd.variants import DEFAULT, LAYOUTS, Variant, parse_build
 from benchmarks.redis.servers import valkey
-from benchmarks.support.clients import ClientProcess, Measurement, measure, measure_and_keep
+from benchmarks.support.clients import (
+    ClientFailed,
+    ClientProcess,
+    Measurement,
+    measure,
+    measure_and_keep,
+)
 from benchmarks.support.local import pids, put_keys
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import write_report
 
 _CASE_NAMES: Final = (*GROUPS, *(case.name for case in CASES))
+_PYTHON_CLIENT: Final = "etcd-sdk-python"
 
 
 class Stores(NamedTuple):
@@ -86,8 +99,8 @@ class _Cluster(NamedTuple):
         return measure(clients, size.warm_up_s, size.seconds, self.pids)
 
 
-def main(arguments: Sequence[str]) -> None:
-    """Runs the benchmark with these command-line arguments."""
+def main(arguments: Sequence[str]) -> int:
+    """Runs the benchmark, and returns its exit code."""
     args = parser().parse_args(arguments)
     if min(args.rounds, args.seconds, args.keys) <= 0:
         parser().error("--rounds, --seconds and --keys must be positive")
@@ -98,8 +111,7 @@ def main(arguments: Sequence[str]) -> None:
         parser().error("the slow calls need --keys 1000 or more")
     if missing := " ".join(each for each in missing_packages() if each != "etcd-server"):
         raise SystemExit(f"missing Debian packages: {missing} (apt-get install {missing})")
-    versions = {"store etcd": require_recent_etcd()} if "etcd" in stores.peers else {}
-    versions |= {f"store {each.name}": each.describe() for each in stores.variants}
+    versions = _versions(stores)
     size = RunSize(args.seconds, args.warm_up, args.keys, args.value_bytes)
     program = build()
     with tempfile.TemporaryDirectory(prefix="kvstore-bench-", dir=args.dir) as scratch:
@@ -111,14 +123,39 @@ def main(arguments: Sequence[str]) -> None:
             "keys": size.keys,
             "value_bytes": size.value_bytes,
             "connections": f"{CONNECTIONS} from Go to kvstore; Valkey: 1 for each caller",
-            "etcd clients": f"1 for {CALLERS_PER_ETCD_CLIENT} callers, at most {CONNECTIONS}",
+            "etcd clients in Go": f"1 for {CALLERS_PER_ETCD_CLIENT} callers, at most {CONNECTIONS}",
         }
         with ExitStack() as running:
             clusters = _start(running, stores, Path(scratch), partial(_put_keys, size, program))
-            found = {case: _compare(case, size, program, clusters, args.rounds) for case in cases}
+            found = finished_cases(
+                cases, lambda case: _compare(case, size, program, clusters, args.rounds)
+            )
         floor = floor_us(Path(scratch), size.keys, size.value_bytes)
         about |= {f"bare {what}": f"{took_us:.1f} µs" for what, took_us in floor.items()}
-    write_report(args.name, "Stores under the same load", about, page(found))
+    name = args.name.removesuffix(".md")
+    if unfinished := [case.name for case in cases if case not in found]:
+        name, about["unfinished cases"] = f"{name}-failed", ", ".join(unfinished)
+    write_report(name, "Stores under the same load", about, page(found))
+    return int(bool(unfinished))
+
+
+def _versions(stores: Stores) -> dict[str, str]:
+    versions = {f"store {name}": require_recent_etcd() for name in ETCDS if name in stores.peers}
+    if ETCD_FROM_PYTHON in stores.peers:
+        versions[_PYTHON_CLIENT] = version(_PYTHON_CLIENT)
+    return versions | {f"store {each.name}": each.describe() for each in stores.variants}
+
+
+def finished_cases(cases: Sequence[Case], compare: Callable[[Case], Runs]) -> dict[Case, Runs]:
+    """Runs the cases until a client process fails or the user interrupts the benchmark."""
+    found = {}
+    for case in cases:
+        try:
+            found[case] = compare(case)
+        except (ClientFailed, KeyboardInterrupt) as problem:
+            print(f"{case.name}: {str(problem) or 'interrupted'}", file=sys.stderr)
+            break
+    return found
 
 
 def parser() -> argparse.ArgumentParser:
@@ -146,12 +183,13 @@ def parser() -> argparse.ArgumentParser:
 def chosen_stores(only: str, builds: Sequence[Variant]) -> Stores:
     """Returns kvstore and the stores that `only` names, or else all. Raises SystemExit."""
     variants = [*builds, DEFAULT, *LAYOUTS]
-    peers = [peer for peer in PEERS if peer != "valkey" or shutil.which("valkey-server")]
+    missing = _missing_peers()
+    peers = [peer for peer in PEERS if peer not in missing]
     known = [*(each.name for each in variants), *peers]
     names = [name for name in only.split(",") if name] or known
     for name in names:
-        if name == "valkey" and name not in known:
-            raise SystemExit("put valkey-server on the PATH, or leave valkey out of --stores")
+        if name in missing:
+            raise SystemExit(f"{missing[name]}, or leave {name} out of --stores")
         if name not in known:
             raise SystemExit(f"there is no store {name}; there are {', '.join(known)}")
     for each in builds:
@@ -161,6 +199,16 @@ def chosen_stores(only: str, builds: Sequence[Variant]) -> Stores:
         [each for each in variants if each is DEFAULT or each.name in names],
         [peer for peer in peers if peer in names],
     )
+
+
+def _missing_peers() -> dict[str, str]:
+    """Returns the optional stores that cannot run, and how to install each."""
+    missing = {}
+    if not shutil.which("valkey-server"):
+        missing["valkey"] = "put valkey-server on the PATH"
+    if not find_spec("pyetcd"):
+        missing[ETCD_FROM_PYTHON] = f"run `{sys.executable} -m pip install {_PYTHON_CLIENT}`"
+    return missing
 
 
 def chosen(only: str) -> list[Case]:
@@ -176,7 +224,7 @@ def _compare(
     case: Case, size: RunSize, program: Path, clusters: Mapping[str, _Cluster], rounds: int
 ) -> Runs:
     """Loads in turn the clusters that can run `case`."""
-    runs: Runs = {name: [] for name in clusters if name != "valkey" or case.suits_valkey}
+    runs: Runs = {name: [] for name in clusters if case.suits(name)}
     for seed, order in enumerate(shuffled_rounds(list(runs), rounds, case.name)):
         for name in order:
             runs[name].append(clusters[name].run(case, size, program, seed).summary())
@@ -203,11 +251,15 @@ def _start(
         clusters[variant.name] = _Cluster(
             "kvstore", ours.endpoints, pids(ours), variant.python, blocking
         )
-    if "etcd" in stores.peers:
-        etcd = running.enter_context(EtcdCluster(folder / "etcd"))
+    for name in (peer for peer in stores.peers if peer in ETCDS):
+        etcd = running.enter_context(EtcdCluster(folder / name, stop_timeout_s=1))
         preload("etcd", etcd.endpoints)
         etcd.restart()  # the preload enlarges its read buffer, which never shrinks
-        clusters["etcd"] = _Cluster("etcd", etcd.endpoints, etcd.pids)
+        callers = None
+        if name == ETCD_FROM_PYTHON:
+            callers = BlockingClients(etcd.endpoints, sys.executable, name)
+            running.callback(callers.close)
+        clusters[name] = _Cluster(name, etcd.endpoints, etcd.pids, blocking=callers)
     if "valkey" in stores.peers:
         clusters["valkey"] = _Cluster("valkey", *running.enter_context(valkey(folder / "valkey")))
         preload("valkey", clusters["valkey"].endpoints)

@@ -7,13 +7,23 @@ from functools import partial
 from statistics import geometric_mean
 from typing import Any, Final
 
-from benchmarks.etcd.cases import CASES, GROUPS, PEERS, Case
+from benchmarks.etcd.cases import CASES, ETCDS, GROUPS, PEERS, Case
 from benchmarks.etcd.variants import DEFAULT
 from benchmarks.support.report import Pairs, markdown_table, median_or_zero
 
 Runs = dict[str, list[dict[str, Any]]]
 """The summaries of a case's runs, by store, with one for each round."""
 
+_INTRODUCTION: Final = (
+    "Medians of the runs. A ratio is the median of the rounds' ratios, with their range. A case"
+    " that names no callers has eight processes with one `Client` each. The callers of `etcd` and"
+    " `valkey` are goroutines of one Go process. `etcd-python` is etcd with a Python client in each"
+    " process, and runs only the cases of `Client`. Valkey skips batches, and cases with fewer than"
+    " 16 callers. The *bare* times above are those of single steps on this machine, without a"
+    " cluster.\n"
+)
+_CURRENT_BUILDS: Final = (DEFAULT.name, "interpreted")
+"""The stores that are compared with all others. `make bench-etcd` adds the second."""
 _RATE: Final = "operations_per_second"
 _MEDIANS: Final = (
     ("Operations per second", _RATE, 1, ",.0f"),
@@ -48,18 +58,16 @@ def page(found: Mapping[Case, Runs]) -> str:
         return table(title, list(pairs), lambda runs, column: _ratio(runs, *pairs[column]), *means)
 
     stores = list(dict.fromkeys(store for runs in found.values() for store in runs))
-    parts = [
-        "Medians of the runs. A ratio is the median of the rounds' ratios, with their range."
-        " A case that names no callers has eight processes with one `Client` each. Valkey skips"
-        " batches, and cases with fewer than 16 callers. The *bare* times above are those of single"
-        " steps on this machine, without a cluster.\n"
-    ]
-    if "etcd" in stores:
-        ours = {store: (store, "etcd") for store in stores if store not in PEERS}
-        parts.append(ratios("Throughput: each column ÷ etcd", ours))
-    if others := [store for store in stores if store not in (DEFAULT.name, "etcd")]:
-        title = f"Throughput: {DEFAULT.name} ÷ each column"
-        parts.append(ratios(title, {base: (DEFAULT.name, base) for base in others}))
+    parts = [_INTRODUCTION]
+    for etcd, title in ETCDS.items():
+        if etcd in stores:
+            ours = {store: (store, etcd) for store in stores if store not in PEERS}
+            parts.append(ratios(f"Throughput: each column ÷ {title}", ours))
+    for build in _CURRENT_BUILDS:
+        bases = [store for store in stores if store not in (build, DEFAULT.name, *ETCDS)]
+        if build in stores and bases:
+            title = f"Throughput: {build} ÷ each column"
+            parts.append(ratios(title, {base: (build, base) for base in bases}))
     for title, field, factor, style in _MEDIANS:
         parts.append(table(title, stores, partial(_median, field, factor, style)))
     parts.append(table("Failed operations in all runs", stores, _failures))
@@ -91,7 +99,7 @@ def _rates(runs: Runs, store: str) -> str:
 
 
 def _ratio(runs: Runs, store: str, base: str) -> str:
-    ratios = Pairs(runs[store], runs[base]).ratios(_RATE)
+    ratios = Pairs(runs[store], runs[base]).ratios(_RATE) if base in runs else []
     if not ratios:
         return ""
     return f"{median_or_zero(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"

@@ -3,26 +3,31 @@
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 from contextlib import closing
 from dataclasses import replace
 from importlib.metadata import version
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from benchmarks.etcd import build, run
 from benchmarks.etcd.cases import CASES, BlockingClients, RunSize, go_command
+from benchmarks.etcd.cluster import EtcdCluster
 from benchmarks.etcd.floor import floor_us
-from benchmarks.etcd.run import chosen, chosen_stores, main, shuffled_rounds
+from benchmarks.etcd.run import chosen, chosen_stores, finished_cases, main, shuffled_rounds
 from benchmarks.etcd.tables import page
 from benchmarks.etcd.variants import LAYOUTS, Variant, parse_build
-from benchmarks.support.clients import measure_and_keep
+from benchmarks.support.clients import ClientFailed, measure_and_keep
 from benchmarks.support.local import put_keys
 from kvstore import Client, LocalCluster
 
 SIZE = RunSize(10.0, 2.0, 10_000, 256)
+TINY = RunSize(0.01, 0, 1000, 16)
 
 
 def test_cases_are_chosen_by_name_in_their_own_order() -> None:
@@ -84,6 +89,37 @@ def test_the_page_has_medians_of_both_and_of_the_ratios() -> None:
     assert rounds == "| 300 100 200 | 150 50 50 | 100 100 50 |"
 
 
+def test_each_build_is_compared_with_both_callers_of_etcd_and_with_an_added_build() -> None:
+    runs = {"old": of(50), "interpreted": of(100), "kvstore": of(200), "etcd": of(400)}
+    get, tasks = chosen("get,put-256")
+    sections = page({get: runs | {"etcd-python": of(200)}, tasks: runs}).split("## Throughput: ")
+    medians = {each.splitlines()[0]: re.findall(r"(\d\.\d\d) \(", each) for each in sections[1:]}
+    assert medians == {
+        "each column ÷ etcd from Go": ["0.12", "0.25", "0.50"] * 2,
+        "each column ÷ etcd from Python": ["0.25", "0.50", "1.00"],
+        "kvstore ÷ each column": ["4.00", "2.00"] * 2,
+        "interpreted ÷ each column": ["2.00"] * 2,
+    }
+
+
+def test_etcd_is_called_from_python_wherever_kvstore_has_a_client_in_each_process() -> None:
+    suited = [case for case in CASES if case.suits("etcd-python")]
+    assert suited == chosen("everyday,list-or-put,get-1,put-1,get-processes,put-processes")
+
+
+def test_the_python_client_of_etcd_is_optional(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(run, "find_spec", lambda _name: None)
+    assert "etcd-python" not in chosen_stores("", []).peers
+    with pytest.raises(SystemExit, match="pip install etcd-sdk-python"):
+        chosen_stores("etcd-python", [])
+
+
+@pytest.mark.parametrize("problem", [ClientFailed("ended"), KeyboardInterrupt()])
+def test_the_finished_cases_are_kept_after_a_failure(problem: BaseException) -> None:
+    runs = {"kvstore": of(1)}
+    assert finished_cases(CASES, Mock(side_effect=[runs, problem])) == {CASES[0]: runs}
+
+
 def test_a_group_has_a_geometric_mean_if_all_of_its_cases_ran() -> None:
     found = {case: {"kvstore": of(1), "etcd": of(1)} for case in chosen("slow,get")}
     found[chosen("lock")[0]]["kvstore"] = of(1024)
@@ -91,20 +127,37 @@ def test_a_group_has_a_geometric_mean_if_all_of_its_cases_ran() -> None:
     assert means == ["| **geometric mean of the ten slow calls** | 2.00 |"]
 
 
-@pytest.mark.process
-def test_one_process_makes_every_everyday_call_in_turn(tmp_path: Path) -> None:
+def make_every_everyday_call(store: str, endpoints: str) -> None:
     """Before each run, the process makes the call once, and exits if the result is wrong."""
-    size, used = RunSize(0.01, 0, 1000, 16), set()
-    with (
-        LocalCluster(1, partitions=2, data_dir=tmp_path) as cluster,
-        closing(BlockingClients(cluster.endpoints, sys.executable)) as clients,
-    ):
-        put_keys(cluster.endpoints, size.keys, size.value_bytes)
-        for case in chosen("everyday"):
-            (client,) = clients.assign(replace(case, processes=1), size, seed=0)
-            assert not measure_and_keep([client], 0, size.seconds, ()).outcome.failures
+    used = set()
+    with closing(BlockingClients(endpoints, sys.executable, store)) as clients:
+        for case in chosen("everyday,list-or-put"):
+            (client,) = clients.assign(replace(case, processes=1), TINY, seed=0)
+            assert not measure_and_keep([client], 0, TINY.seconds, ()).outcome.failures
             used.add(client.pid)
     assert len(used) == 1
+
+
+@pytest.mark.process
+def test_one_process_makes_every_everyday_call_in_turn(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The nodes and the client ignore a kvstore in the working directory, as --build requires."""
+    (tmp_path / "kvstore.py").write_text("raise SystemExit('the wrong kvstore')")
+    monkeypatch.chdir(tmp_path)
+    with LocalCluster(1, partitions=2, data_dir=tmp_path / "data") as cluster:
+        put_keys(cluster.endpoints, TINY.keys, TINY.value_bytes)
+        make_every_everyday_call("kvstore", cluster.endpoints)
+
+
+@pytest.mark.process
+@pytest.mark.skipif(
+    bool(build.missing_packages()) or not find_spec("pyetcd"), reason="needs etcd and its clients"
+)
+def test_the_python_client_of_etcd_makes_every_everyday_call(tmp_path: Path) -> None:
+    with EtcdCluster(tmp_path, nodes=1) as etcd:
+        run._put_keys(TINY, build.build(), "etcd", etcd.endpoints)
+        make_every_everyday_call("etcd-python", etcd.endpoints)
 
 
 def test_each_round_runs_every_store_in_a_new_order() -> None:
@@ -156,5 +209,5 @@ def test_one_partition_is_led_by_a_node_with_no_more_callers_than_others(tmp_pat
 
 
 def test_valkey_is_compared_only_where_its_writes_do_not_wait_for_a_timer() -> None:
-    without = [case for case in CASES if not case.suits_valkey]
+    without = [case for case in CASES if not case.suits("valkey")]
     assert without == chosen("everyday,list-or-put,batch-64,put-1,get-1")
