@@ -32,7 +32,7 @@ BENCHMARKS: Final = {
     "redis-import": ("redis.importing", "an import from Redis, compared with one from a file"),
     "redis-large": ("redis.large", "Redis commands of 100,000 keys, and the garbage of hashes"),
     "redis-pipelines": ("redis.pipelines", "the Redis gateway's CPU time beside another release"),
-    "scale-out": ("scale_out.run", "3, 6 and 9 nodes with equal shares of a core, beside etcd"),
+    "scale-out": ("scale_out.run", "3 to 9 nodes with equal shares of a core, beside etcd"),
     "scaling": ("scaling", "the cost of many partitions, many keys and large values"),
     "security": ("security", "the cost of encryption and permissions; the gain of lease reads"),
     "slow-node": ("slow_node", "the throughput beside a node that is short of CPU"),

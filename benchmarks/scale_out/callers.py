@@ -27,6 +27,7 @@ from kvstore.proof.bench.workloads import BenchOperation, key_of
 KEYS: Final = 5000
 VALUE_BYTES: Final = 256
 TIMEOUT_S: Final = 30
+_CONNECTING_AT_ONCE: Final = 12
 _COUNTERS: Final = 10_000
 _KEYS_IN_ALL_PARTITIONS: Final = [key_of(number) for number in range(100)]
 
@@ -144,8 +145,10 @@ async def serve(endpoints: str, clients: int, timeout_s: float) -> None:
             for _ in range(clients)
         ]
         values = dict.fromkeys(_KEYS_IN_ALL_PARTITIONS, bytes(VALUE_BYTES))
-        for kv in pool:  # connects to each leader, and opens a write session in each partition
-            await kv.put_many(values, timeout_s=TIMEOUT_S)
+        # Each client connects to each leader, and opens a write session in each partition.
+        for first in range(0, clients, _CONNECTING_AT_ONCE):
+            group = pool[first : first + _CONNECTING_AT_ONCE]
+            await asyncio.gather(*(kv.put_many(values, timeout_s=TIMEOUT_S) for kv in group))
         gc.freeze()  # a program would not have to scan the objects of all these clients
         _report({"ready": True})
         while line := await asyncio.to_thread(sys.stdin.readline):

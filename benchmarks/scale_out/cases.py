@@ -13,8 +13,12 @@ CALLS: Final = {
     "list-10": "listings",
     "list-tagged": "listings with a hash tag",
 }
+LISTING_DIVISOR: Final = 2
+"""For listings, the number of callers is divided by this."""
 THROTTLE_FACTOR: Final = 4
 """A throttled node has its share divided by this."""
+_THROTTLED_EVERY_ROUNDS: Final = 3
+"""Throttling takes long and has a large effect, so it is measured in fewer rounds."""
 
 
 class Setting(Enum):
@@ -40,8 +44,16 @@ class Layout:
     store: str
     nodes: int
     partitions: int = 16
+    replicas: int = 3
+    """Applies only to kvstore. Each node of etcd holds all keys."""
     settings: tuple[Setting, ...] = ()
     """In the order of the runs. A throttled node leaves a backlog, so those settings come last."""
+
+    def settings_in(self, round_number: int) -> list[Setting]:
+        """Returns all settings of a round, in order. The first round has the number 0."""
+        throttles = round_number % _THROTTLED_EVERY_ROUNDS == 0
+        others = [each for each in self.settings if throttles or not each.is_throttled]
+        return [Setting.USUAL, *others]
 
     def calls(self, setting: Setting) -> list[str]:
         """Returns the calls that are measured in `setting`. etcd has no hash tags."""
@@ -54,8 +66,10 @@ class Layout:
 
 LAYOUTS: Final = (
     Layout("kvstore-3", "kvstore", 3, settings=(Setting.FEW_CALLERS, Setting.SLOW_LEADER)),
-    Layout("kvstore-6", "kvstore", 6),
+    Layout("kvstore-4", "kvstore", 4),
+    Layout("kvstore-5", "kvstore", 5),
     Layout("kvstore-9", "kvstore", 9),
+    Layout("five-replicas", "kvstore", 5, replicas=5),
     Layout("one-partition", "kvstore", 3, partitions=1),
     Layout(
         "etcd-3",

@@ -136,10 +136,13 @@ def limited(start: AbstractContextManager[Cluster], share: float) -> Iterator[Li
 
 @contextmanager
 def kvstore_cluster(
-    nodes: int, partitions: int, clients: int, timeout_s: float = TIMEOUT_S
+    nodes: int, partitions: int, clients: int, timeout_s: float = TIMEOUT_S, replicas: int = 3
 ) -> Iterator[Cluster]:
     """Runs kvstore, and a process with this many connected clients."""
-    with LocalCluster(nodes, partitions=partitions) as cluster, ExitStack() as stack:
+    with (
+        LocalCluster(nodes, partitions=partitions, replicas=replicas) as cluster,
+        ExitStack() as stack,
+    ):
         put_keys(cluster.endpoints, KEYS, VALUE_BYTES)
         with Client(cluster.endpoints, timeout_s=TIMEOUT_S) as kv:
             kv.put_many({tagged_key_of(number): os.urandom(VALUE_BYTES) for number in range(KEYS)})

@@ -2,14 +2,15 @@
 
 Each node gets `--share` of a core from a cgroup, as if it had a slow machine of its own. That needs
 root, and the cpu controller of cgroup v1 or v2. All clusters get the same callers, each with a
-client of its own; listings get a quarter of them, and transfers run for longer. A round starts
-each cluster anew, in shuffled order. The clusters of three nodes are also measured while one node
-keeps a quarter of its share.
+client of its own; listings get half of them, and transfers run for longer. A round starts
+each cluster anew, in shuffled order. In every third round, the clusters of three nodes are also
+measured while one node keeps a quarter of its share.
 
 A run counts only if a node has used up its quota, and neither the load nor the host their CPU time.
-Otherwise the run is repeated, and after three attempts the benchmark exits with code 1.
+Otherwise the run is repeated, for up to three attempts.
 
-Saves a chart beside the result, as NAME.svg.
+Saves a chart beside the result, as NAME.svg. If no attempt counts, a call or a cluster fails, or
+you press Ctrl-C, both are saved as NAME-failed, the result says why, and the exit code is 1.
 
 example:
   python -m benchmarks scale-out --only kvstore-3,kvstore-9 --rounds 3
@@ -19,7 +20,7 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from typing import Final
@@ -27,7 +28,7 @@ from typing import Final
 from benchmarks.etcd.build import require_packages, require_recent_etcd
 from benchmarks.etcd.run import shuffled_rounds
 from benchmarks.scale_out.callers import KEYS, VALUE_BYTES, Run
-from benchmarks.scale_out.cases import LAYOUTS, THROTTLE_FACTOR, Layout, Setting
+from benchmarks.scale_out.cases import LAYOUTS, LISTING_DIVISOR, THROTTLE_FACTOR, Layout, Setting
 from benchmarks.scale_out.chart import chart
 from benchmarks.scale_out.clusters import (
     PERIOD_MS,
@@ -40,9 +41,11 @@ from benchmarks.scale_out.clusters import (
 from benchmarks.scale_out.tables import Results, page
 from benchmarks.support import report
 from benchmarks.support.cgroups import cpu_quota
+from benchmarks.support.clients import ClientFailed
 from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
+from kvstore import KVStoreError
 
 _ATTEMPTS: Final = 3
 _REACTION_S: Final = 10.0
@@ -62,9 +65,7 @@ def main(arguments: Sequence[str]) -> int:
         about["etcd"] = require_recent_etcd()
         require_packages()
     runner = Runner(args)
-    for number, order in enumerate(shuffled_rounds(list(layouts), args.rounds, "scale-out")):
-        for name in order:
-            runner.measure(layouts[name], number)
+    runner.measure_rounds(layouts)
     return runner.save(about)
 
 
@@ -76,7 +77,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=2.0, help="duration of a run (2)")
     parser.add_argument("--warm-up", type=float, default=0.8, help="seconds before a run (0.8)")
     parser.add_argument("--share", type=float, default=0.12, help="of a core, per node (0.12)")
-    parser.add_argument("--callers", type=int, default=144, help="for each cluster (144)")
+    parser.add_argument("--callers", type=int, default=72, help="for each cluster (72)")
     parser.add_argument("--only", default=",".join(names), help="clusters (%(default)s)")
     args = parser.parse_args(arguments)
     if unknown := set(args.only.split(",")) - set(names):
@@ -95,17 +96,33 @@ class Runner:
         self._args = args
         self.results: Results = {}
         self.problems: list[str] = []
-        """The runs in which the nodes were not the limit, even in the last attempt."""
+        """The runs that failed, or in whose last attempt the nodes were not the limit."""
         self._repeated = 0
+
+    def measure_rounds(self, layouts: Mapping[str, Layout]) -> None:
+        """Measures each cluster in each round. If a cluster fails, continues with the next."""
+        rounds = shuffled_rounds(list(layouts), self._args.rounds, "scale-out")
+        for number, order in enumerate(rounds):
+            for name in order:
+                try:
+                    self.measure(layouts[name], number)
+                except (ClientFailed, KVStoreError, OSError, SystemExit) as problem:
+                    self.problems.append(f"round {number + 1}, {name}: {problem}")
+                    print(self.problems[-1], flush=True)
+                except KeyboardInterrupt:
+                    self.problems.append(f"round {number + 1}, {name}: interrupted")
+                    return
 
     def measure(self, layout: Layout, round_number: int) -> None:
         """Starts a cluster, and makes one run of each of its cases."""
         if layout.store == "etcd":
             start = etcd_cluster(layout.nodes)
         else:
-            start = kvstore_cluster(layout.nodes, layout.partitions, self._args.callers)
+            start = kvstore_cluster(
+                layout.nodes, layout.partitions, self._args.callers, replicas=layout.replicas
+            )
         with limited(start, self._args.share) as cluster:
-            for setting in (Setting.USUAL, *layout.settings):
+            for setting in layout.settings_in(round_number):
                 self._measure_setting(cluster, layout, setting, round_number)
 
     def _measure_setting(
@@ -119,11 +136,12 @@ class Runner:
                     run = replace(run, warm_up_s=_REACTION_S)
                 title = ", ".join(filter(None, (layout.name, setting.value, call)))
                 result = self.attempt(cluster.measure, run, f"round {round_number + 1}, {title}")
-                self.results.setdefault((layout, setting, call), []).append(result)
+                self.results.setdefault((layout, setting, call), {})[round_number] = result
 
     def _plan(self, call: str, setting: Setting, round_number: int) -> Run:
         args, is_slow = self._args, call == "transfer"
-        divisor = 3 if setting is Setting.FEW_CALLERS else 4 if call.startswith("list-") else 1
+        usual_divisor = LISTING_DIVISOR if call.startswith("list-") else 1
+        divisor = 3 if setting is Setting.FEW_CALLERS else usual_divisor
         return Run(
             call,
             args.callers // divisor,
@@ -137,7 +155,10 @@ class Runner:
     def attempt(self, measure: Callable[[Run], Result], run: Run, title: str) -> Result:
         """Returns the first result of `run` in which the nodes were the limit, or else the last."""
         for attempt in range(_ATTEMPTS):
+            failed_before = CONDITIONS.failed
             result = measure(run)
+            if failed := CONDITIONS.failed - failed_before:
+                self.problems.append(f"{title}: {failed} calls failed")
             self._repeated += attempt > 0
             print(f"{title}: {result}", flush=True)
             if result.problem is None:
@@ -146,16 +167,13 @@ class Runner:
         return result
 
     def save(self, about: dict[str, object]) -> int:
-        """Saves the result and its chart, and returns the exit code. A failed benchmark gets a
-        page of its own, and no chart."""
-        if CONDITIONS.failed:
-            self.problems.append(f"{CONDITIONS.failed} calls failed")
+        """Saves the result and its chart, and returns the exit code. After a problem, both get
+        another name, so that they do not replace a valid result."""
         name, tables = self._args.name.removesuffix(".md"), page(self.results)
         if self.problems:
             name += "-failed"
             tables += "\n## Failed\n\n" + "".join(f"- {each}\n" for each in self.problems)
-        else:
-            picture = chart(self.results, self._args.share, self._args.callers)
-            (report.RESULTS / f"{name}.svg").write_text(picture, encoding="utf-8")
+        picture = chart(self.results, self._args.share, self._args.callers)
+        (report.RESULTS / f"{name}.svg").write_text(picture, encoding="utf-8")
         report.write_report(name, "More nodes", about | {"repeated runs": self._repeated}, tables)
         return int(bool(self.problems))

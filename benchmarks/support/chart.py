@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from math import ceil
 from statistics import median
 from typing import Final
 
 from kvstore.proof.report.chart import round_up
 
-_COLORS: Final = {"kvstore": "#1f6fb4", "etcd": "#d1661f"}
+FIVE_REPLICAS: Final = "kvstore, 5 replicas"
+_COLORS: Final = {"kvstore": "#1f6fb4", FIVE_REPLICAS: "#222", "etcd": "#d1661f"}
 _WIDTH: Final = 880
 _TOP: Final = 62
 _BOTTOM: Final = 232
@@ -40,18 +42,25 @@ def image(note: str, panels: Sequence[Panel]) -> str:
         ' font-family="sans-serif" font-size="13">',
         f'<rect width="{_WIDTH}" height="{height}" fill="#fff"/>',
         _text(12, 22, note, "start"),
+        *_legend(panels),
     ]
-    for position, (store, color) in enumerate(_COLORS.items()):
-        parts.append(_text(_WIDTH - 160 + 90 * position, 22, f"● {store}", "start", color))
     width = _WIDTH // len(panels)
     for position, panel in enumerate(panels):
         parts += _panel(position * width + 56, (position + 1) * width - 12, panel)
     return "\n".join([*parts, "</svg>\n"])
 
 
+def _legend(panels: Sequence[Panel]) -> Iterator[str]:
+    left = _WIDTH
+    for store, color in reversed(_COLORS.items()):
+        if any(store in each.lines for each in panels):
+            left -= 7 * len(store) + 30  # about 7 pixels for a letter
+            yield _text(left, 22, f"● {store}", "start", color)
+
+
 def _panel(left: int, right: int, panel: Panel) -> Iterator[str]:
     highest = (max(runs) for each in panel.lines.values() for runs in each.values())
-    top, middle, ticks = round_up(max(highest, default=0)), (left + right) / 2, panel.x_ticks
+    top, middle, ticks = _axis_top(max(highest, default=0)), (left + right) / 2, panel.x_ticks
 
     def x(value: float) -> float:
         return left + 10 + (right - left - 20) * (value - ticks[0]) / (ticks[-1] - ticks[0])
@@ -74,6 +83,12 @@ def _panel(left: int, right: int, panel: Panel) -> Iterator[str]:
         for (across, up), runs in zip(points, series.values(), strict=True):
             yield _line([(across, y(min(runs))), (across, y(max(runs)))], color, 1)
             yield f'<circle cx="{across:.1f}" cy="{up:.1f}" r="3.5" fill="{color}"/>'
+
+
+def _axis_top(highest: float) -> float:
+    """Returns a round number just above `highest`. A taller axis would flatten the lines."""
+    step = 2 * round_up(highest / 12)
+    return step * max(1, ceil(highest / step))
 
 
 def _line(points: Sequence[tuple[float, float]], color: str, width: int) -> str:
