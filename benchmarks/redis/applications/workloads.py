@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -34,9 +35,11 @@ def _workers(url: str, count: int, *command: str) -> Iterator[None]:
                 env=os.environ | {"REDIS_URL": url},
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
+                process_group=0,
             )
             stack.enter_context(process)
-            stack.callback(process.terminate)
+            # A graceful shutdown can take longer than the measurement.
+            stack.callback(os.killpg, process.pid, signal.SIGKILL)
         yield
 
 
