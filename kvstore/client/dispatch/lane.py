@@ -531,6 +531,8 @@ class Lane:
 
     def _slow_after_s(self, usual_s: float, call: BatchRpc) -> float:
         """Returns when to look for new leaders for `call`, if that is `usual_s` without a delay."""
+        if self.connection.is_silent and self._delays.may_have_hung((self.node.address,)):
+            return usual_s  # an earlier call has done the waiting
         timer_s, timeout_s = self.stretched_s(usual_s, call), call.ends_s - call.started_s
         return self._delays.failover_timer_s(timer_s, (self.node.address,), timeout_s)
 

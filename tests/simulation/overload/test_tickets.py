@@ -207,6 +207,19 @@ def test_a_client_that_asked_for_leaders_before_the_election_soon_asks_again(ove
     assert overload.stage.result(reading) == b"old"
 
 
+def test_all_calls_leave_a_hung_node_once_the_first_has_found_a_new_leader(overload):
+    overload.delay_s = 0.51  # the second call is sent just before the new map arrives
+    program = overload.begin(hot := overload.stage.leader(0))
+    overload.slow_down(program, 0.2)
+    hot.pause()
+    first = program.start(program.kv.get(KEY, timeout_s=3))
+    overload.stage.wait(0.1)
+    queued = program.start(program.kv.get(key_in(0, "other/"), timeout_s=3))
+    overload.stage.result(first)
+    overload.stage.wait(0.5)
+    assert queued.done()
+
+
 @pytest.mark.xfail(
     raises=Unavailable, reason="only a client with several waiters looks for leaders"
 )
