@@ -281,14 +281,14 @@ check: $(READY_DEV) ## Check lint, types, import rules, generated code, generate
 	$(BIN)/python -m tools.generate_settings_page --check
 	$(BIN)/python -m tools.mutants --check
 
-format: $(READY_DEV) ## Format the code
+format: $(READY_TEST) ## Format the code
 	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
 
-proto: $(READY_DEV) ## Generate kvstore/generated from proto/
+proto: $(VENV)/pyvenv.cfg ## Generate kvstore/generated from proto/
 	$(BIN)/python tools/generate_proto.py
 
-docs: $(READY_DEV) ## Generate the sync client, and the reference of the API, commands, limits, metrics and settings
+docs: $(READY_TEST) ## Generate the sync client, and the reference of the API, commands, limits, metrics and settings
 	$(BIN)/python -m tools.generate_api_docs
 	$(BIN)/python -m tools.generate_commands_page
 	$(BIN)/python -m tools.generate_limits_page

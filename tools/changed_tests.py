@@ -31,7 +31,8 @@ _BY_PREFIX: Final = {
     "README.md": "tests/docs",
     "CONTRIBUTING.md": "tests/docs",
     "monitoring/": "tests/metrics",
-    "proto/": ALL,
+    "proto/": "tests/compat",
+    "kvstore/generated/": "tests/compat",
     "pyproject.toml": ALL,
 }
 

@@ -25,6 +25,7 @@ from tools.changes import changed_since, git
         ("kvstore/operations/operation.py", "tests"),
         ("tests/support/solo_time.py", "tests"),
         ("tests/conftest.py", "tests"),
+        ("proto/kvstore/v1/kv.proto kvstore/generated/kvstore/v1/kv_pb2.py", "tests/compat"),
         ("LICENSE", ""),
     ],
 )
