@@ -3,8 +3,7 @@
     python -m tests.costs.everyday list-10 lock --files 20    # where the lines of a call go
     python -m tests.costs.everyday --record                   # updates expected.json
 
-The counts repeat exactly in a new process. They leave out HTTP/2, RocksDB, asyncio and the kernel.
-The first listing of a process also fills caches, so record `list-10` for each setup on its own.
+The counts repeat exactly. They leave out HTTP/2, RocksDB, asyncio and the kernel.
 """
 
 # ruff: noqa: T201 - a command
@@ -106,12 +105,23 @@ def lines_by_loop():
         sys.settrace(outer)
 
 
+def clear_caches():
+    """Empties the caches of the product's functions, which earlier tests may have filled."""
+    for name, module in list(sys.modules.items()):
+        if name.startswith(("kvstore.client.txn.", "kvstore.cluster.", "kvstore.codec.")):
+            for each in vars(module).values():
+                if hasattr(each, "cache_clear"):
+                    each.cache_clear()
+
+
 class Meter:
     """Counts what the calls of one client add to the work of a cluster."""
 
     def __init__(self, stage, pause_s):
         self._stage, self._pause_s, self._program = stage, pause_s, stage.program()
         self._program.run(self._program.kv.put_many(dict.fromkeys(rows(0, 1200), VALUE)))
+        for number in range(CALLS):  # the first listings fill caches that last until an election
+            self._program.run(CASES["list-10"](self._program.kv, number))
         stage.wait(2 + WINDOW_S)
         self._idle = self._count(asyncio.sleep(0))
 
@@ -155,6 +165,7 @@ class Meter:
 @contextmanager
 def a_meter(setup):
     partitions, pause_s = SETUPS[setup]
+    clear_caches()
     with capture_logs(), a_stage(partitions=partitions, commit_log_segment_bytes=4 << 20) as stage:
         yield Meter(stage, pause_s)
 
