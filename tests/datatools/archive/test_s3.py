@@ -21,7 +21,7 @@ from kvstore.datatools.archive import s3
 from kvstore.local.plan import HOST, free_ports
 from tests.conftest import error_line
 from tests.datatools.archive.conftest import await_mark, backing_up, listed, state_at
-from tests.datatools.archive.test_users import check_that_users_are_followed
+from tests.datatools.archive.test_users import check_that_users_are_followed, users_at
 from tests.support.waiting import block_until
 
 PROGRAMS = Path(__file__).parents[3] / "build" / "programs" / "bin"
@@ -193,12 +193,16 @@ def test_the_rights_to_one_path_are_enough(command, server, at_source, monkeypat
     assert "access denied" in error_line(command("restore", "s3://backups/shop", "--list"))
 
 
-def test_old_objects_go(server, source, at_source, tmp_path):
+def test_old_objects_go(command, server, source, at_source, tmp_path):
     url = "s3://backups/short"
     with backing_up(url, "--keep=1s", *at_source), s3.S3Store(url) as store:
-        first = [next(store.files("bases")).name, next(store.files("increments")).name]
+        block_until(lambda: list(store.files("users")))
+        first = [next(store.files(each)).name for each in ("bases", "increments", "users")]
+        assert command("user", "add", "bob", *at_source).code == 0
         block_until(lambda: source.increment("count") and not any(map(store.has, first)))
         await_mark(url, source)
+    assert command("user", "remove", "bob", *at_source).code == 0
+    assert users_at(url, None, tmp_path / "state") == (["bob"], True)
     assert state_at(url, None, tmp_path / "state") == dict(source.scan())
 
 
