@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from unittest.mock import patch
 
+import pytest
 from structlog.testing import capture_logs
 
 from kvstore import AsyncClient, KVStoreError
@@ -57,6 +58,11 @@ async def lock(kv, pick):
     async with kv.lock(f"lock/{pick(1 << 30)}", timeout_s=kv._core.checked_timeout_s(None)):
         pass
 
+
+on_both_listing_paths = pytest.mark.parametrize(
+    ("call", "factor"), [(listing_at_leaders, 1), (listing, 3)], ids=["leaders", "merged"]
+)
+"""Gives a test each kind of listing, and the factor for its rate that causes a similar load."""
 
 CALLS = {
     "put": lambda kv, pick: kv.put(row(pick(ROWS)), b"new"),

@@ -8,7 +8,13 @@ import pytest
 from kvstore import OutcomeUnknown, Unavailable
 from kvstore.client.admin.health import summarize_health
 from kvstore.proof.judge.finding import Violation
-from tests.simulation.overload.load import CALLS, FEW_CALLERS, TIMEOUT_S, a_load
+from tests.simulation.overload.load import (
+    CALLS,
+    FEW_CALLERS,
+    TIMEOUT_S,
+    a_load,
+    on_both_listing_paths,
+)
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -83,7 +89,8 @@ def test_a_refused_transaction_has_changed_nothing_and_says_why():
         assert committed <= load.run(load.clients[0].count(prefix="a/")) <= committed + unknown
 
 
-def test_a_holder_keeps_and_releases_its_lock_and_the_status_names_the_overload():
+@on_both_listing_paths
+def test_a_holder_keeps_and_releases_its_lock_and_the_status_names_the_overload(call, factor):
     async def hold(kv):
         async with kv.lock("kept", ttl=3) as lock:
             await asyncio.sleep(8)
@@ -95,7 +102,7 @@ def test_a_holder_keeps_and_releases_its_lock_and_the_status_names_the_overload(
         load.limit()
         holding = load.loop.create_task(hold(load.clients[0]))
         load.stage.wait(1)
-        load.start_arrivals(CALLS["leaders"], 250, 10)
+        load.start_arrivals(call, 250 * factor, 10)
         status, value = load.stage.result(holding)
         assert value is None
         assert summarize_health(status).sentence.endswith(" overloaded")
@@ -137,12 +144,16 @@ def test_clients_with_a_short_timeout_are_served_in_a_burst():
         assert load.offer(CALLS["transfer"], 3 * capacity, 12) >= 0.5 * capacity
 
 
-def test_work_goes_on_when_an_overloaded_node_hangs():
+@on_both_listing_paths
+def test_work_goes_on_when_an_overloaded_node_hangs(call, factor, request):
+    if call is CALLS["listing"]:
+        reason = "after the node hangs, the load makes another leader step down"
+        request.applymarker(pytest.mark.xfail(raises=Violation, reason=reason, strict=False))
     with a_load(32) as load:
         load.limit()
-        load.offer(CALLS["leaders"], 150, 5)
+        load.offer(call, 150 * factor, 5)
         load.cluster.nodes[0].pause()
-        assert load.offer(CALLS["leaders"], 150, 16) > 10
+        assert load.offer(call, 150 * factor, 16) > 10
 
 
 def test_closing_a_client_ends_its_waits_for_tickets():
@@ -157,11 +168,12 @@ def test_closing_a_client_ends_its_waits_for_tickets():
         assert len(load.calls) == began
 
 
-def test_a_failover_soon_after_an_overload_fails_no_call_of_a_client_that_was_idle():
+@on_both_listing_paths
+def test_a_failover_soon_after_an_overload_fails_no_call_of_a_client_that_was_idle(call, factor):
     with a_load(4) as load:
         idle = load.clients.pop()
         load.limit()
-        load.offer(CALLS["leaders"], 300, 3)
+        load.offer(call, 300 * factor, 3)
         assert idle._is_overloaded()
         load.limit(None)
         load.stage.wait(8)

@@ -4,7 +4,11 @@ import asyncio
 
 from kvstore.codec.command import OperationKind, kinds_of
 from kvstore.generated.kvstore.v1 import kv_pb2
-from tests.simulation.overload.load import a_load, listing_at_leaders, transfer
+from tests.simulation.overload.load import (
+    a_load,
+    on_both_listing_paths,
+    transfer,
+)
 
 
 def holds(kind):
@@ -37,11 +41,12 @@ def die_before(load, steps, transfers):
     program.end_process()
 
 
-def test_an_undecided_transaction_is_aborted_after_two_seconds_in_an_overload():
+@on_both_listing_paths
+def test_an_undecided_transaction_is_aborted_after_two_seconds_in_an_overload(call, factor):
     with a_load(8) as load:
         load.limit()
-        load.offer(listing_at_leaders, 150, 3)
-        load.start_arrivals(listing_at_leaders, 150, 20)
+        load.offer(call, 150 * factor, 3)
+        load.start_arrivals(call, 150 * factor, 20)
         die_before(load, {OperationKind.COMMIT, OperationKind.RENEW}, 3)
         died_s = load.now_s
         load.stage.until(lambda: not intents(load))

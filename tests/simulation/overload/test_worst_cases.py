@@ -5,7 +5,14 @@ import asyncio
 import pytest
 
 from kvstore import KVStoreError
-from tests.simulation.overload.load import CALLS, ROWS, a_load, listing, transfer
+from tests.simulation.overload.load import (
+    CALLS,
+    ROWS,
+    a_load,
+    listing,
+    on_both_listing_paths,
+    transfer,
+)
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -62,7 +69,8 @@ def test_a_gather_of_listings_succeeds_after_a_slow_call():
         assert load.errors() == []
 
 
-def test_a_transaction_may_sleep_list_and_run_another_in_an_overload():
+@on_both_listing_paths
+def test_a_transaction_may_sleep_list_and_run_another_in_an_overload(call, factor):
     async def outer(txn):
         await txn.get("outer")
         await asyncio.sleep(3)
@@ -73,7 +81,7 @@ def test_a_transaction_may_sleep_list_and_run_another_in_an_overload():
     with a_load(8) as load:
         kv = load.new_client()
         load.limit(0.04)
-        load.start_arrivals(CALLS["leaders"], 80, 12)
+        load.start_arrivals(call, 80 * factor, 12)
         load.stage.wait(3)
         load.run(kv.run(outer, timeout_s=60))
         assert load.run(kv.get_many(["inner", "outer"])) == {b"inner": b"1", b"outer": b"10"}
