@@ -95,10 +95,10 @@ class Gateway:
 
 
 @contextmanager
-def a_stage_for_gateways(seed=1, partitions=16):
+def a_stage_for_gateways(seed=1, partitions=16, **settings):
     """Yields a stage on which `seed` also determines the gateways' pauses and random names."""
     source = random.Random(seed)
-    settings = {"commit_log_segment_bytes": 1 << 20, "scrub_bytes_per_s": 0}
+    settings = {"commit_log_segment_bytes": 1 << 20, "scrub_bytes_per_s": 0} | settings
     with (
         patch.object(random, "random", source.random),
         patch.multiple(secrets, randbits=source.getrandbits, token_bytes=source.randbytes),

@@ -22,7 +22,7 @@ class Call:
     """One call of a client. A key is a hash tag, which selects its partition, and a letter."""
 
     def __init__(self, episode, program, name, keys):
-        self.kv = program.kv.prefixed(episode.prefix)
+        self.program, self.kv = program, program.kv.prefixed(episode.prefix)
         self.episode, self.random, self.keys = episode, episode.random, keys
         self._text = f"{program.name}: {name}"
         self._start_s = episode.cluster.now_s
@@ -222,6 +222,26 @@ async def scan_and_write(call):
     call.end(seen, effect)
 
 
+async def scan_part_and_write(call):
+    """Reads a range whose bounds or limit fall on keys, and writes a key in another partition."""
+    (key, written), random = call.keys_apart(), call.random
+    start = random.choice((key, key, _tag(key)))
+    end = random.choice((f"{key}\0", f"{_tag(key)}z"))
+    limit, reverse = random.choice((None, 1, 1)), random.random() < 0.4
+    options = {"start": start, "end": end, "limit": limit, "reverse": reverse}
+    covered = sorted((each for each in call.keys if start <= each < end), reverse=reverse)
+    call.begin(f"{options}, {(writes := call.writes([written]))}")
+    async with call.kv.begin() as txn:
+        rows = {each.decode(): value for each, value in await txn.scan(**options)}
+        if len(rows) == limit:
+            del covered[covered.index(*rows) + 1 :]
+        assert list(rows) == [each for each in covered if each in rows]
+        seen = dict.fromkeys(covered) | rows
+        txn.do(*_operations(writes))
+        call.may(effect := sees(seen, _stored(writes)))
+    call.end(seen, effect)
+
+
 # --- rejected transactions
 
 
@@ -293,6 +313,16 @@ async def fenced_write_two(call):
     writes = {key: call.value() for key in call.keys_apart()}
     operations = _operations(writes)
     await _fenced(call, writes, lambda fence: call.kv.transaction(then=operations, fence=fence))
+
+
+async def fenced_and_reject(call):
+    """A rejected transaction leaves neither its earlier write nor its token behind."""
+    written, key = call.random.sample(call.keys, 2)
+    call.begin(f"{written}, {key} with the highest token")
+    operations = [Put(written, call.value()), _rejected(key)]
+    with pytest.raises(ConditionFailed) as rejection:
+        await call.kv.transaction(then=operations, fence=Fence(call.episode.prefix.encode(), 1000))
+    _end_rejected(call, {}, key, rejection.value)
 
 
 async def _fenced(call, writes, send):

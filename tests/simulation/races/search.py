@@ -16,16 +16,15 @@ from functools import cache, partial
 from itertools import count
 from random import Random
 from typing import NamedTuple
-from unittest.mock import patch
 
 from kvstore import errors
 from kvstore.codec.routing import partition_for
 from kvstore.proof.simulation.runtime.network import NetworkConditions
-from kvstore.storage.state.sessions import SESSIONS_MAX
+from tests.simulation.gateways.site import Gateway, a_stage_for_gateways
 from tests.simulation.races.calls import Call, get_all, put
+from tests.simulation.races.redis_calls import DATABASE
 from tests.simulation.races.scheduler import AT_ONCE, NEW_CALL, Event, Scheduler
 from tests.simulation.races.serial_order import check_serial_order
-from tests.simulation.stage import a_stage
 
 CLIENTS = 9
 """Fewer clients would soon all be waiting for held messages."""
@@ -54,6 +53,8 @@ class Race(NamedTuple):
     """The call that writes the keys which exist at the start."""
     replicas: int = 1
     """One replica is three times as fast as three."""
+    has_gateways: bool = False
+    """Whether each client also runs a Redis gateway, which the calls of redis_calls.py need."""
 
 
 def search(seed, first, *others, episodes, **options):
@@ -64,7 +65,7 @@ def search(seed, first, *others, episodes, **options):
     with _a_fast_stage(seed, race.replicas) as stage:
         timeouts_s = (0.3, 0.3, 5) if race.faults else (5,)
         programs = [
-            stage.program(timeout_s=timeouts_s[n % len(timeouts_s)]) for n in range(CLIENTS)
+            _a_program(stage, race, timeouts_s[n % len(timeouts_s)]) for n in range(CLIENTS)
         ]
         for program in programs:
             program.run(program.kv.get_many(_tags()))  # connects
@@ -84,14 +85,19 @@ def search(seed, first, *others, episodes, **options):
     return lines
 
 
+def _a_program(stage, race, timeout_s):
+    if not race.has_gateways:
+        return stage.program(timeout_s=timeout_s)
+    gateway = Gateway(stage, timeout_s=timeout_s)
+    gateway.program.redis = gateway.connect()
+    return gateway.program
+
+
 @contextmanager
 def _a_fast_stage(seed, replicas):
     """Yields a stage whose network and disks take almost no time."""
-    settings = {"commit_log_segment_bytes": 1 << 16, "scrub_bytes_per_s": 0}
-    with (
-        patch("kvstore.proof.simulation.cluster._SESSIONS_MAX", [SESSIONS_MAX]),
-        a_stage(seed=seed, partitions=PARTITIONS, replicas=replicas, **settings) as stage,
-    ):
+    settings = {"commit_log_segment_bytes": 1 << 16, "replicas": replicas}
+    with a_stage_for_gateways(seed, PARTITIONS, **settings) as stage:
         stage.cluster.step_downs.on_step_down = lambda *_: None  # it does not know of held links
         stage.cluster.network.conditions = NetworkConditions(5e-6, 5e-6)
         for node in stage.cluster.nodes:
@@ -129,6 +135,8 @@ class Episode:
     def run(self, race):
         random, scheduler, patient = self.random, self.scheduler, self._patient
         scheduler.lines = []
+        if race.has_gateways:
+            self.prefix = DATABASE + self.prefix
         self.log(", ".join(f"{key} is in p{_tags().index(key[:-1])}" for key in self._keys))
         existing_share = random.choice((0.2, 0.7, 1, 1))
         for key in self._keys:

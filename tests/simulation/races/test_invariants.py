@@ -13,6 +13,7 @@ from kvstore.client.txn import two_phase
 from kvstore.control import intent_resolver
 from tests.simulation.races import calls as c
 from tests.simulation.races import faults as f
+from tests.simulation.races import redis_calls as r
 from tests.simulation.races.search import search
 
 SEEDS = [0, *[pytest.param(seed, marks=pytest.mark.chaos) for seed in range(1, 20)]]
@@ -42,6 +43,10 @@ def test_t4_the_keys_that_a_transaction_has_read_are_current_at_its_commit(seed)
 
 def test_t4_the_ranges_that_a_transaction_has_read_are_current_at_its_commit(seed):
     search(seed, c.scan_and_write, c.scan_and_write, c.put, c.get_all, episodes=60)
+
+
+def test_t4_a_range_includes_its_first_and_its_last_key(seed):
+    search(seed, c.scan_part_and_write, c.put, c.get_all, episodes=40)
 
 
 def test_t5_a_read_sees_every_transaction_that_has_committed(seed):
@@ -83,6 +88,19 @@ def test_f1_no_write_follows_one_with_a_higher_token(seed):
     search(seed, c.fenced_write_two, c.fenced_put, c.get, episodes=60)
 
 
+def test_f1_a_rejected_transaction_fences_nobody(seed):
+    search(seed, c.fenced_and_reject, c.fenced_put, c.fenced_write_two, episodes=10, calls=4)
+
+
 @pytest.mark.parametrize("rejected", [c.compare_and_reject, c.read_and_reject, c.read_and_raise])
 def test_a_rejection_holds_at_one_moment_with_the_reads_of_its_transaction(seed, rejected):
     search(seed, rejected, c.flip_all, episodes=50, calls=4)
+
+
+def test_a_redis_command_reads_its_keys_at_one_moment(seed):
+    search(seed, r.read_apart, c.flip_all, episodes=70, calls=4, has_gateways=True)
+
+
+def test_a_redis_write_applies_at_most_once_and_never_after_tryagain(seed):
+    options = {"faults": [f.stalled_caller], "has_gateways": True}
+    search(seed, r.pipeline, r.multi, episodes=40, calls=2, **options)
