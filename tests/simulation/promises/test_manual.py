@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from random import Random
 
 import pytest
 
-from kvstore import Fenced, ScanExpired, Stale
+from kvstore import ChangeKind, Fenced, ScanExpired, Stale
 from kvstore.codec.command import OperationKind
 from kvstore.proof.workloads.mixed.grpc_caller import GrpcCaller
 from tests.simulation.stage import a_stage, key_in
@@ -71,6 +72,40 @@ def test_a_locked_key_outlives_its_ttl_for_each_plain_read(stage):
     stage.result(copying)
     stage.wait(0.3)
     assert not any(reader.run(read(reader.kv, FIRST)) for read in reads)
+
+
+def test_a_watch_reports_an_expiry_before_the_next_write(stage):
+    caller = stage.program()
+
+    async def write_twice(kv):
+        async with kv.watch(KEY) as changes:
+            for _ in range(2):
+                await kv.put(KEY, "value", ttl=0.2)
+                await asyncio.sleep(0.2)
+            return [(await anext(changes)).kind for _ in range(4)]
+
+    assert caller.run(write_twice(caller.kv)) == [ChangeKind.PUT, ChangeKind.EXPIRY] * 2
+
+
+def test_a_term_is_lost_before_its_key_expires(stage):
+    """Responses are slow, so a TTL that counted from the response would end too late."""
+    leader, other, network = stage.program(), stage.program(), stage.cluster.network
+    for node in stage.cluster.nodes:
+        network.link(node.name, leader.name).distance_s = 0.4
+        network.link(leader.name, node.name).distance_s = 0.05  # leaves time for the last read
+    campaign = leader.kv.campaign(KEY, "leader", ttl=3)
+
+    async def first_term():
+        return await anext(campaign)
+
+    term = leader.run(first_term())
+    stage.wait(4)
+    assert not term.lost.is_set()
+    for node in stage.cluster.nodes:
+        network.cut(leader.name, node.name)
+    stage.until(term.lost.is_set)
+    assert other.run(other.kv.exists(KEY))
+    leader.run(campaign.aclose())
 
 
 def test_a_retry_does_not_extend_a_ttl(stage):
