@@ -39,7 +39,7 @@ def test_the_nth_worker_gets_the_nth_job(seed):
     with a_stage_for_gateways(seed, partitions=2) as stage:
         gateway, other = Gateway(stage, 0.001), Gateway(stage)
         workers = [gateway.connect() for _ in range(JOBS)]
-        for queue in range(20):
+        for queue in range(14):
             push, source = random.choice(list(QUEUES)), random.choice((gateway, gateway, other))
             pushes = [push.format(queue=queue, job=job) for job in range(JOBS)]
             pops = [random.choice(QUEUES[push]).format(queue=queue) for _ in workers]

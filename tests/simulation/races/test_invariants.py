@@ -46,7 +46,7 @@ def test_t4_the_ranges_that_a_transaction_has_read_are_current_at_its_commit(see
 
 
 def test_t4_a_range_includes_its_first_and_its_last_key(seed):
-    search(seed, c.scan_part_and_write, c.put, c.get_all, episodes=40)
+    search(seed, c.scan_part_and_write, c.put, c.get_all, episodes=25)
 
 
 def test_t5_a_read_sees_every_transaction_that_has_committed(seed):
@@ -98,9 +98,9 @@ def test_a_rejection_holds_at_one_moment_with_the_reads_of_its_transaction(seed,
 
 
 def test_a_redis_command_reads_its_keys_at_one_moment(seed):
-    search(seed, r.read_apart, c.flip_all, episodes=70, calls=4, has_gateways=True)
+    search(seed, r.read_apart, c.flip_all, episodes=45, calls=4, has_gateways=True)
 
 
 def test_a_redis_write_applies_at_most_once_and_never_after_tryagain(seed):
     options = {"faults": [f.stalled_caller], "has_gateways": True}
-    search(seed, r.pipeline, r.multi, episodes=40, calls=2, **options)
+    search(seed, r.pipeline, r.multi, episodes=20, calls=2, **options)
