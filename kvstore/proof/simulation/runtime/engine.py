@@ -14,11 +14,11 @@ from kvstore.storage.engine.engine import WriteBatch, WriteStall
 from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 from kvstore.storage.state.position import load_generation
 
-UNDAMAGED_PREFIX: Final = b"{bank}"
-"""Keys with this prefix are never damaged.
+UNDAMAGED_PREFIXES: Final = (b"{bank}", b"mixed/data/")
+"""Keys with these prefixes are never damaged.
 
 Transactions read them, and the replica stores the results for its clients, so the damage would
-persist there.
+persist there. The mixed workload also judges the TTLs that it reads.
 """
 _EXPIRY_FIELD: Final = 4
 """The position of the expiry time in a record's header."""
@@ -83,7 +83,7 @@ class SilentDamage:
         keys = [
             key
             for key, record in zip(page.keys, page.values, strict=True)
-            if not _has_ttl(record) and not key.startswith(start + UNDAMAGED_PREFIX)
+            if not _has_ttl(record) and not key.startswith(UNDAMAGED_PREFIXES, len(start))
         ]
         if not keys:
             return None

@@ -20,8 +20,6 @@ from kvstore.proof.workloads.mixed.grpc_caller import GrpcCaller
 from kvstore.proof.workloads.mixed.state import MixedState
 from kvstore.proof.workloads.session import WorkloadSession
 
-NEVER_MS: Final = 1 << 61
-"""Later expiry times count as no TTL. The simulator's silent damage adds such times to records."""
 _ANY_KEY_SHARE: Final = 0.3
 """Share of a call's additional keys that are drawn from all keys instead of the hot keys."""
 
@@ -142,7 +140,7 @@ def record_read(key: bytes, record: Record | None) -> KeyAccess:
         revision=record.mod_revision,
         version=record.version,
         create_revision=record.create_revision,
-        has_ttl=0 < record.expiry_ms < NEVER_MS,
+        has_ttl=record.expiry_ms > 0,
     )
 
 

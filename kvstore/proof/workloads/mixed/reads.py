@@ -13,7 +13,7 @@ from kvstore.codec.record import Record, decode_record
 from kvstore.errors import DeadlineExceeded
 from kvstore.proof.judge.call import AccessAction, AtomicScope, Feature, KeyAccess, MixedCall
 from kvstore.proof.judge.finding import Violation
-from kvstore.proof.workloads.mixed.actor import NEVER_MS, Actor
+from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.state import tag_prefix
 
 _STALENESS_S: Final = (0.0, 0.05, 1.0)
@@ -95,8 +95,7 @@ def existence_read(key: bytes, exists: bool) -> KeyAccess:
 def ttl_read(key: bytes, left_s: float | None) -> KeyAccess:
     """Returns the history's read for the result of `ttl`."""
     read = existence_read(key, left_s != 0)
-    read.has_ttl = 0 < (left_s or 0) < NEVER_MS / 1000
-    read.left_s = left_s if read.has_ttl else None
+    read.has_ttl, read.left_s = bool(left_s), left_s or None
     return read
 
 
