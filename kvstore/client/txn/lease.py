@@ -40,7 +40,7 @@ class TxnLease:
         self._dispatcher = dispatcher
         self._key = key
         self._id = txn_id
-        self._ticket = start_index
+        self._start_index = start_index
         self._steps: list[tuple[Future[Any], PartitionId, float]] = []
         """The response, partition and start of each step unanswered at the last renewal."""
         self._progress_s = dispatcher.loop.time()
@@ -79,7 +79,7 @@ class TxnLease:
         # The next renewal may have to wait for this one, which takes about as long as a step.
         step_s = max([self._slowest_s, *[now_s - step[2] for step in unanswered]])
         lease_s = min(LEASE_S_MIN + 2 * step_s, inf if is_moving else left_s, LEASE_MS_MAX / 1000)
-        step = encode_renew(self._id, self._ticket, int(lease_s * 1000))
+        step = encode_renew(self._id, self._start_index, int(lease_s * 1000))
         with suppress(KVStoreError):
             sent = dispatcher.renew(OperationKind.RENEW, self._key, step, now_s + lease_s)
             sent.add_done_callback(ignore_result)
