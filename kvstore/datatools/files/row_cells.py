@@ -28,9 +28,12 @@ ROW_CHARACTERS_MAX: Final = 34 << 20
 """The size limit of a row. It fits a 16 MiB value of double quotes, with key and framing."""
 _SNIFFED_CHARACTERS: Final = 1 << 20
 _SNIFFED_LINES: Final = 100
+_DELIMITED_SHARE: Final = 0.75
+"""A character in this share of the rows may be the delimiter: the other rows may be mistyped."""
 _SEP_DIRECTIVE: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
 """A first line that tells Excel the delimiter."""
-_QUOTED: Final = re.compile(r'"[^"]*"?')
+_QUOTED: Final = re.compile(r'(?<![^\t,;|\r\n ])(?:"[^"]*+"?)++|"[^"\r\n]*+"')
+"""Text in double quotes. Only a quote at the start of a cell can enclose a line break."""
 _NEEDS_QUOTES: Final = re.compile(r"[\t\r\n]")
 _BASE64_CELL: Final = re.compile(re.escape(BASE64_PREFIX) + r'\s*+"[^"]*+"\s*+\}\s*+')
 _NO_QUOTES_HINT: Final = "give --no-quotes if double quotes are ordinary characters in this file"
@@ -73,13 +76,13 @@ def csv_rows(
 
 def _width_advice(row: list[str], columns: int, layout: FileLayout, mapper: RowMapper) -> str:
     """Says what to do about a row with more or fewer cells than `columns`."""
-    if len(row) > columns and sum(map(bool, row)) == columns:
-        return "write one delimiter between two cells; a second one adds an empty cell"
     hint = "put a cell that holds the delimiter or a line break in double quotes"
     if layout.quotes is False:
         hint = "with --no-quotes, no cell can hold the delimiter or a line break"
     if len(row) < columns:
         return f"add any missing delimiter, or name the right one with --delimiter; {hint}"
+    if sum(map(bool, row)) == columns:
+        return f"{hint}; write one delimiter between two cells, as a second one adds an empty cell"
     if mapper.is_native and not layout.header:
         hint += "; to drop the other cells, choose columns by --key 1 and --value 2"
     return hint
@@ -287,11 +290,12 @@ def _extend_sample(sample: list[str], lines: Iterator[str]) -> None:
 def _detect_delimiter(
     sample: list[str], line: int, layout: FileLayout, warn: Callable[[str], None]
 ) -> str:
-    """Returns the delimiter that all rows in the lines `sample` have. Of several, a tab wins."""
+    """Returns the delimiter of the rows in the lines `sample`. Of several, a tab wins."""
     rows = re.split("[\r\n]+", _QUOTED.sub("", "".join(sample)[:_SNIFFED_CHARACTERS]))
     in_first = _delimiters_in(rows[0]) or [","]
-    whole = [row for row in rows[:-1] if row.strip()]
-    found = [each for each in in_first if all(each in row for row in whole)] or in_first
+    whole = [row for row in rows[:-1] if row.strip(" ")]
+    enough = _DELIMITED_SHARE * len(whole)
+    found = [each for each in in_first if sum(each in row for row in whole) >= enough] or in_first
     if len(found) > 1 and found[0] != "\t":
         choices = " or ".join(f"--delimiter '{each}'" for each in found)
         raise LineError(line, f"several characters may be the delimiter: give {choices}")

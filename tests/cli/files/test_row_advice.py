@@ -60,6 +60,22 @@ def test_columns_that_are_aligned_with_tabs_are_not_advised_to_drop_the_values(t
     assert advice.endswith("a second one adds an empty cell")
 
 
+def test_an_empty_cell_does_not_hide_the_advice_to_quote(tmp_path):
+    advice = refusal(tmp_path / "a.csv", "id,zip,city\n1,,Paris, TX\n", key="id")
+    assert "in double quotes" in advice
+
+
+@pytest.mark.parametrize(("delimiter", "advice"), [("\t", "line 3: 1 cell"), (";", "several")])
+def test_a_mistyped_row_does_not_change_the_delimiter(tmp_path, delimiter, advice):
+    text = "a;1,5\nb;2,5\nc 3,5\nd;4,5\ne;5,5\n".replace(";", delimiter)
+    assert advice in refusal(tmp_path / "rows", text, header=False)
+
+
+def test_inch_marks_do_not_confuse_the_detection_of_the_delimiter(tmp_path):
+    found = read(tmp_path / "rows", 'a;55"\nb;32", black\n', header=False)
+    assert found == {"a": '55"', "b": '32", black'}
+
+
 def test_no_encoding_is_advised_that_would_garble_earlier_lines(tmp_path):
     advice = refusal(tmp_path / "a.tsv", "key\tvalue\na\té\n".encode() + b"b\t\xe9\n")
     assert advice.startswith("line 3: not UTF-8, although earlier lines are")
