@@ -83,11 +83,11 @@ def test_a_failure_does_not_stop_later_stages_and_skipped_tests_are_counted(tree
     assert list(summary.values())[1:] == [("FAILED", 2), ("passed", 11), ("passed", 0)]
 
 
-def test_the_containers_run_once_beside_the_tools_and_their_failure_counts(tree: Path) -> None:
+def test_the_containers_run_once_beside_the_models_and_their_failure_counts(tree: Path) -> None:
     fake(tree, "tests/docker/compose_check.sh", "echo once >>began; echo 'no engine'; exit 1")
-    fake(tree, "bin/make", "test $1 != test-tools || until test -e began; do sleep 0.01; done")
+    fake(tree, "bin/make", "test $1 != models || until test -e began; do sleep 0.01; done")
     code, output, summary = run(tree)
-    assert (code, summary["tools"], summary["containers"]) == (1, ("passed", 0), ("FAILED", 0))
+    assert (code, summary["models"], summary["containers"]) == (1, ("passed", 0), ("FAILED", 0))
     assert "== containers\nno engine\n" in output
     assert (tree / "began").read_text() == "once\n"
 
