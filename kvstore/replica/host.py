@@ -203,6 +203,7 @@ class Host:
         group = replica.group
         del self.replicas[group]
         replica.close()
+        replica.core.step_down()  # or a task that still holds the replica could propose to it
         for part in self.parts.in_order:
             part.drop(group)
 

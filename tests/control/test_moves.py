@@ -365,6 +365,14 @@ def test_removing_a_replica_completes_its_pending_requests(world: MovingWorld) -
     assert world.problems() == []
 
 
+def test_a_task_that_outlives_a_removed_leader_can_propose_nothing(world: MovingWorld) -> None:
+    host = world.members[world.leader_of(GROUP)].host
+    host.remove_replica(replica := host.replicas[GROUP])
+    assert not replica.is_leader
+    with pytest.raises(ProposalRefused):
+        host.propose(replica, b"late")
+
+
 @pytest.mark.parametrize("ticks", range(6))
 def test_power_loss_soon_after_a_return_restores_no_data_of_the_earlier_member_epoch(
     ticks: int,
