@@ -139,8 +139,8 @@ async def _confirm_rejection(
     if not isinstance(problem, Fenced):  # an outdated fencing token stays outdated
         with suppress(PermissionDenied):  # the user may only write the key
             record = await read_record(dispatcher, key, deadline_s)
-            comparison, problem = explain_rejection(parts[partition], key, record, len(prefix))
-            checks.setdefault(partition, TxnPart()).comparisons.append(comparison)
+            causes, problem = explain_rejection(parts[partition], key, record, len(prefix))
+            checks.setdefault(partition, TxnPart()).comparisons.extend(causes)
     if partition in checks:  # a lock on the key would turn rejections into conflicts
         checks[partition].comes_last = True
     try:

@@ -18,10 +18,10 @@ from kvstore.operations.operation import rejection_error
 
 def explain_rejection(
     part: TxnPart, key: bytes, record: Record | None, prefix_bytes: int
-) -> tuple[Comparison, KVStoreError]:
+) -> tuple[list[Comparison], KVStoreError]:
     """Tries the writes of `key` in `part` on the key's `record`.
 
-    Returns a comparison under which the writes fail, and their error, which omits the first
+    Returns comparisons under which the writes fail, and their error, which omits the first
     `prefix_bytes` bytes of the key. Raises TransactionConflict if the writes no longer fail.
     """
     value, revision = (None, 0) if record is None else (record.value, record.mod_revision)
@@ -35,12 +35,13 @@ def explain_rejection(
         current = 0 if value is None else -1 if is_written else revision
         opposite = _opposite_of_failed_condition(key, change, value, current)
         if opposite is not None:
-            # Unlike `unchanged`, the opposite stays true while other clients keep writing the key.
-            comparison = unchanged if is_written or record is None else opposite
-            return comparison, condition_failed(what, revision)
+            # Unlike `unchanged`, these two stay true while other clients keep writing the key.
+            exists = Comparison(key, Subject.MOD_REVISION, Relation.NOT_EQUAL, number_operand(0))
+            comparisons = [unchanged] if is_written or record is None else [opposite, exists]
+            return comparisons, condition_failed(what, revision)
         (result, value), is_written = apply_change(change, value), True
         if result.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
-            return unchanged, rejection_error(what, result)
+            return [unchanged], rejection_error(what, result)
     raise changed_key_error(key[prefix_bytes:])
 
 

@@ -476,8 +476,8 @@ class TxnState:
             with suppress(PermissionDenied):  # the user may only write the key
                 record = await read_record(dispatcher, key, deadline_s)
                 part = parts[dispatcher.partition_of(key)]
-                comparison, problem = explain_rejection(part, key, record, len(self._prefix))
-                self._conditions.append(comparison)
+                causes, problem = explain_rejection(part, key, record, len(self._prefix))
+                self._conditions.extend(causes)
         self.wanted_primary = key, 0  # a lock on the key would turn rejections into conflicts
         await self.confirm_reads(in_order=in_order)
         raise problem from None

@@ -28,3 +28,8 @@ def test_a_false_promise_fails_with_its_calls_and_messages():
     (story,) = failure.value.__notes__
     for part in "of seed 1", "get_all_at_once keys -> {", "PREPARE in p", "response to COMMIT":
         assert part in story
+
+
+@pytest.mark.slow
+def test_a_rejection_names_no_revision_of_a_key_that_was_absent_when_the_reads_held():
+    search(3, calls.read_and_reject, calls.flip_all, episodes=20, calls=4)
