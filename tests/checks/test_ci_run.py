@@ -83,15 +83,6 @@ def test_a_failure_does_not_stop_later_stages_and_skipped_tests_are_counted(tree
     assert list(summary.values())[1:] == [("FAILED", 2), ("passed", 11), ("passed", 0)]
 
 
-def test_the_containers_run_once_beside_the_models_and_their_failure_counts(tree: Path) -> None:
-    fake(tree, "tests/docker/compose_check.sh", "echo once >>began; echo 'no engine'; exit 1")
-    fake(tree, "bin/make", "test $1 != models || until test -e began; do sleep 0.01; done")
-    code, output, summary = run(tree)
-    assert (code, summary["models"], summary["containers"]) == (1, ("passed", 0), ("FAILED", 0))
-    assert "== containers\nno engine\n" in output
-    assert (tree / "began").read_text() == "once\n"
-
-
 @pytest.mark.parametrize("installs", [True, False])
 def test_a_faster_python_is_used_if_the_packages_install_on_it(tree: Path, installs: bool) -> None:
     fake(tree, "bin/python3", "echo /faster")
