@@ -34,7 +34,6 @@ _SEP_DIRECTIVE: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
 """A first line that tells Excel the delimiter."""
 _QUOTED: Final = re.compile(r'(?<![^\t,;|\r\n ])(?:"[^"]*+"?)++|"[^"\r\n]*+"')
 """Text in double quotes. Only a quote at the start of a cell can enclose a line break."""
-_NEEDS_QUOTES: Final = re.compile(r"[\t\r\n]")
 _BASE64_CELL: Final = re.compile(re.escape(BASE64_PREFIX) + r'\s*+"[^"]*+"\s*+\}\s*+')
 _NO_QUOTES_HINT: Final = "give --no-quotes if double quotes are ordinary characters in this file"
 _SPACES_WARNING: Final = (
@@ -152,8 +151,6 @@ def _cells(
                 f"double quotes join lines that look like rows of their own; {_NO_QUOTES_HINT}, or"
                 " --quotes if they enclose cells",
             )
-        # Without quoting, no cell can hold a tab or a line break.
-        may_be_plain = may_be_plain and not _NEEDS_QUOTES.search("".join(row))
         if not is_padded and any(spaces := reader.skipped_spaces(row)):
             is_padded = reader.has_padded_quote or (is_header and not reader.is_blank)
             if not is_padded:

@@ -36,12 +36,16 @@ def test_an_import_reads_the_cells_that_python_has_written(
     assert found == rows
 
 
-def is_ambiguous(text, message):
-    """Returns whether `text` can be read in a second way, for the cause that `message` names."""
-    if "several characters may be the delimiter" in message:
-        rows = [row for row in re.sub('"[^"]*"', "", text).splitlines() if row.strip()]
-        return sum(all(each in row for row in rows) for each in "\t,;|") > 1
-    return "double quotes join lines" in message and re.search("\t.*[\r\n]+.*\t", text)
+def has_several_delimiters(text):
+    rows = [row for row in re.sub('"[^"]*"', "", text).splitlines() if row.strip()]
+    return sum(all(each in row for row in rows) for each in "\t,;|") > 1
+
+
+def looks_like_several_rows(row):
+    """Returns whether each line of `row` in TSV could be a typed row with a stray double quote."""
+    csv.writer(text := io.StringIO(), "excel-tab").writerow(row)
+    tabs = [line.count("\t") for line in text.getvalue().splitlines() if line.strip(" ")]
+    return len(tabs) > 1 and len(set(tabs)) == 1
 
 
 @pytest.mark.parametrize("header", [True, False])
@@ -62,11 +66,21 @@ def test_a_plain_import_detects_the_dialect_or_names_the_ambiguity(
             found = read(path, text.getvalue(), header=header)
         except ConfigurationError as problem:
             found = problem
+        if dialect == "excel-tab" and "double quotes join lines" in str(found):
+            assert any(map(looks_like_several_rows, rows)), rows
+            found = read(path, text.getvalue(), header=header, quotes=True)
         warnings = capsys.readouterr().err
         if found != dict(rows):
-            assert is_ambiguous(text.getvalue(), f"{warnings}{found}"), rows
+            assert "several characters may be the delimiter" in f"{warnings}{found}", rows
+            assert has_several_delimiters(text.getvalue()), rows
             ambiguous += 1
     assert ambiguous <= 20
+
+
+@pytest.mark.parametrize("earlier_cell", ["1", '"1\n2"', '"1\t2"'])
+def test_ditto_marks_in_tsv_are_refused_whatever_the_earlier_cells_hold(tmp_path, earlier_cell):
+    text = f'key\tvalue\na\t{earlier_cell}\nb\t"\nc\t"\n'
+    assert "double quotes join lines" in refusal(tmp_path / "a.tsv", text)
 
 
 @pytest.mark.parametrize(
