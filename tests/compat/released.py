@@ -82,6 +82,13 @@ V0_10: Final = Release("0.10.0", "305b061d", level=7)
 V0_11: Final = Release("0.11.0", "aebcd7a3", level=8)
 RELEASES: Final = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11)
 
+RELEASE: Final = {each.commit: each for each in RELEASES}[
+    os.environ.get("RELEASED_COMMIT", RELEASES[-1].commit)
+]
+"""The release that `make test-upgrade` has installed."""
+RELEASED: Final = os.environ.get("KVSTORE_RELEASED_PYTHON", "")
+"""The interpreter of the environment in which `RELEASE` is installed."""
+
 
 def for_releases_since(first: Release) -> pytest.MarkDecorator:
     """Runs a test with `first` and with each later release."""

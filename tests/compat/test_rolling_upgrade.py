@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import re
 import subprocess
 import sys
@@ -44,18 +43,13 @@ from kvstore.cluster.levels import (
 from kvstore.codec.steps import PIECE_MS_MAX
 from kvstore.local.state import read_state, write_state
 from tests.compat import upgrade_load
-from tests.compat.released import RELEASES
+from tests.compat.released import RELEASE, RELEASED
 from tests.process.test_traces import Collector
 from tests.support.agreement import wait_until_all_vote
 from tests.support.moving import move, new_addresses
 from tests.support.registers import Workload
 from tests.support.slow_cpu import steady_load, throttled, until_handed_over
 
-RELEASED = os.environ.get("KVSTORE_RELEASED_PYTHON", "")
-"""The interpreter of an environment in which the release is installed."""
-RELEASE = {each.commit: each for each in RELEASES}[
-    os.environ.get("RELEASED_COMMIT", RELEASES[-1].commit)
-]
 REGISTERS = 32
 STEPS_BETWEEN = 10
 RARE = ("audit", "load", "book")

@@ -70,10 +70,12 @@ def now_ms() -> int:
 
 
 @contextmanager
-def backing_up(location: Path | str, *flags: str, stderr=None) -> Iterator[subprocess.Popen]:
+def backing_up(
+    location: Path | str, *flags: str, stderr=None, python: str = sys.executable
+) -> Iterator[subprocess.Popen]:
     """Runs `kvstore backup --continuous`, from the moment at which it can restore the present."""
     words = ["backup", "--continuous", str(location), "--interval=100ms", *flags]
-    with subprocess.Popen([sys.executable, "-m", "kvstore", *words], stderr=stderr) as process:
+    with subprocess.Popen([python, "-P", "-m", "kvstore", *words], stderr=stderr) as process:
         try:
             began_ms = now_ms()
             block_until(lambda: process.poll() is not None or end_ms(location) > began_ms)
