@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [check, quick, slow, tools, models, upgrade, demo, containers, wheel]
+        stage: [check, quick, slow, tools, upgrade, demo, containers, models, wheel]
         python: ["3.11", "3.14"]
     runs-on: ubuntu-24.04
     timeout-minutes: 60

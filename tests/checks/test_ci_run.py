@@ -83,6 +83,17 @@ def test_a_failure_does_not_stop_later_stages_and_skipped_tests_are_counted(tree
     assert list(summary.values())[1:] == [("FAILED", 2), ("passed", 11), ("passed", 0)]
 
 
+@pytest.mark.skipif(not shutil.which("setsid"), reason="needs setsid")
+@pytest.mark.parametrize(("code", "result", "runs"), [(0, "passed", 1), (1, "FAILED", 2)])
+def test_the_models_run_in_the_background_and_again_if_they_fail(tree, code, result, runs):
+    fake(tree, "tests/docker/compose_check.sh", "until test -e runs; do sleep 0.01; done")
+    fake(tree, "bin/make", f"test $1 != models || {{ echo searched | tee -a runs; exit {code}; }}")
+    exit_code, output, summary = run(tree)
+    assert (exit_code, summary["models"]) == (code, (result, 0))
+    assert "== models\nsearched\n" in output
+    assert (tree / "runs").read_text() == "searched\n" * runs
+
+
 @pytest.mark.parametrize("installs", [True, False])
 def test_a_faster_python_is_used_if_the_packages_install_on_it(tree: Path, installs: bool) -> None:
     fake(tree, "bin/python3", "echo /faster")
