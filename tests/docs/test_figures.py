@@ -8,9 +8,9 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 SPEED = (ROOT / "README.md").read_text().partition("\n## Speed\n")[2].partition("\n## ")[0]
-HEADLINE, EVERYDAY, SCALE_OUT = (
+HEADLINE, EVERYDAY, SCALE_OUT, APPLICATIONS = (
     (ROOT / f"benchmarks/results/{name}.md").read_text()
-    for name in ("etcd-headline", "etcd-everyday", "scale-out")
+    for name in ("etcd-headline", "etcd-everyday", "scale-out", "redis-applications")
 )
 ETCDS = [f"Throughput: each column ÷ etcd from {language}" for language in ("Python", "Go")]
 
@@ -53,6 +53,8 @@ def test_a_row_of_the_table_has_the_measured_figures(row, case):
 def test_the_text_has_the_measured_figures_and_no_others():
     text = "\n".join(line for line in SPEED.splitlines() if not line.startswith("|"))
     sync_ms = float(setting(HEADLINE, "bare write and fdatasync").split()[0]) / 1000
+    queues = [cells(APPLICATIONS, name) for name in ("Celery", "RQ", "BullMQ")]
+    of_redis = [float(row[column]) for row in queues for column in (3, 5)]
     assert re.findall(r"\d+(?:\.\d+)?%?", text) == [
         figure(SCALE_OUT, "Ratios", "kvstore-9 | kvstore-3 |", "puts"),
         figure(SCALE_OUT, "Ratios", "kvstore-9 | kvstore-3 |", "gets"),
@@ -67,6 +69,8 @@ def test_the_text_has_the_measured_figures_and_no_others():
         *(figure(EVERYDAY, etcd, "**geometric mean of all") for etcd in ETCDS),
         f"{float(figure(HEADLINE, 'Throughput: kvstore ÷', '`put-256`')):.1f}",
         figure(HEADLINE, "Throughput: interpreted ÷", "`put-processes`", "valkey"),
+        f"{1 / max(of_redis):.0f}",
+        f"{1 / min(of_redis):.0f}",
     ]
     assert f"etcd {setting(HEADLINE, 'store etcd')} from Python" in SPEED
 
@@ -74,7 +78,7 @@ def test_the_text_has_the_measured_figures_and_no_others():
 def test_the_results_are_from_one_build_of_this_release_on_a_quiet_machine():
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert setting(HEADLINE, "store kvstore").startswith(f"{version},")
-    for result in (HEADLINE, EVERYDAY, SCALE_OUT):
+    for result in (HEADLINE, EVERYDAY, SCALE_OUT, APPLICATIONS):
         assert re.match(r"\w+", setting(result, "kvstore"))[0] in setting(HEADLINE, "kvstore")
         assert setting(result, "failed calls") == "0"
         assert setting(result, "machine busy").startswith("no")
