@@ -130,12 +130,12 @@ def without_collections() -> Iterator[None]:
     """Disables automatic garbage collection, so that reference cycles stay.
 
     Also freezes what earlier tests have left, so that `gc.get_objects` lists only new objects.
+    They stay frozen, because `gc.unfreeze` would also undo `pytest_collection_finish`.
     """
     gc.freeze()
     gc.disable()
     yield
     gc.enable()
-    gc.unfreeze()
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -179,10 +179,13 @@ def cold_nodes() -> Iterator[None]:
         yield
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three real nodes shared by all tests. A test must use its own key prefix, and restart any
-    node that it stops."""
+    """Three real nodes shared by the tests of one file. A test must use its own key prefix, and
+    restart any node that it stops.
+
+    The nodes exit after the file, because idle clusters in four workers take a third of a core.
+    """
     with LocalCluster(data_dir=tmp_path_factory.mktemp("cluster")) as running:
         yield running
 

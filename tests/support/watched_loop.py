@@ -54,7 +54,6 @@ def watched_loop(folder: Path, election_ms: int) -> Iterator[WatchedLoop]:
         loop.call_soon_threadsafe(watched.watch)
         yield watched
     finally:
-        gc.unfreeze()
         watched.run(stack.aclose())
         loop.call_soon_threadsafe(loop.stop)
         thread.join()

@@ -125,6 +125,7 @@ def test_a_backup_reports_its_contents(
     at_cluster: Command, cluster: LocalCluster, tmp_path: Path
 ) -> None:
     with Client(cluster.endpoints, timeout_s=20) as kv:
+        kv.put("backup/other", "value")
         revision = kv.put("backup/key", "value")
         partition = kv.locate("backup/key").partition
     path = tmp_path / "a.backup"
@@ -132,7 +133,7 @@ def test_a_backup_reports_its_contents(
     assert (taken["file"], taken["snapshot"], taken["has_users"]) == (str(path), True, True)
     assert [each["partition"] for each in taken["partitions"]] == list(range(16))
     assert taken["partitions"][partition]["revision"] >= revision
-    assert taken["records"] == sum(each["records"] for each in taken["partitions"]) >= 1
+    assert taken["records"] == sum(each["records"] for each in taken["partitions"]) >= 2
     assert taken["bytes"] == path.stat().st_size
     checked = only_object(at_cluster("restore", "--check", str(path), "--output", "json"))
     assert {name: checked[name] for name in taken if name != "seconds"} == {

@@ -11,7 +11,7 @@ from kvstore.local.plan import HOST
 from tests.redis.processes import gateway
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def url(cluster: LocalCluster) -> Iterator[str]:
     flags = f"--endpoints={cluster.endpoints}", f"--listen={HOST}:0", "--prefix=libraries/"
     with gateway(*flags) as (_, port):
