@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tools.mutants.__main__ import find_all
 from tools.mutants.finders import FINDERS, read_finders
@@ -24,6 +25,7 @@ from tools.mutants.planting import (
     read_catalogue,
     read_sources,
 )
+from tools.mutants.promises import promised_tests, read_promises
 from tools.mutants.search import IN_CI
 
 CATALOGUE = read_catalogue()
@@ -39,18 +41,25 @@ def test_a_mutant_applies_to_the_sources_and_changes_the_code(
     mutant: Mutant, sources: dict
 ) -> None:
     path, text = mutate(mutant, sources)
-    assert ast.dump(ast.parse(text)) != ast.dump(ast.parse(sources[path]))
+    parse = yaml.safe_load if path.suffix == ".yml" else lambda code: ast.dump(ast.parse(code))
+    assert parse(text) != parse(sources[path])
     assert all((ROOT / tests).exists() for tests in mutant.tests)
 
 
 def test_ci_runs_the_finder_of_every_mutant() -> None:
-    finders = read_finders(FINDERS)
-    files = {finder.partition("::")[0] for finder in finders.values()}
+    """For a mutant that breaks promises, the finders are the tests that the promises name."""
+    finders = {name: [test] for name, test in read_finders(FINDERS).items()}
+    finders |= promised_tests(read_promises())
+    files = {test.partition("::")[0] for tests in finders.values() for test in tests}
     command = [sys.executable, "-m", "pytest", "--collect-only", "-m", IN_CI]
     command += sorted(file for file in files if (ROOT / file).exists())
     cases = subprocess.check_output(command, cwd=ROOT, text=True).splitlines()
     in_ci = {*cases, *(case.partition("[")[0] for case in cases)}
-    left_out = {name: finders.get(name) for name in CATALOGUE if finders.get(name) not in in_ci}
+    left_out = {
+        name: finders.get(name)
+        for name in CATALOGUE
+        if not in_ci.issuperset(finders.get(name, [None]))
+    }
     assert not left_out, (
         "list each finder's case in tests/nightly.toml, or record another finder:"
         f" python -m tools.mutants --record {' '.join(left_out)}"
@@ -60,7 +69,8 @@ def test_ci_runs_the_finder_of_every_mutant() -> None:
 def lint(mutants: Iterable[Mutant], sources: dict, folder: Path) -> str:
     """The linter's findings in the changed modules, without those about style or unused code."""
     for mutant in mutants:
-        (folder / f"{mutant.name}.py").write_text(mutate(mutant, sources)[1])
+        path, text = mutate(mutant, sources)
+        (folder / f"{mutant.name}{path.suffix}").write_text(text)
     rules = ("--select", "F,PLE", "--ignore", "F401,F841")
     command = [sys.executable, "-m", "ruff", "check", "--isolated", "--no-cache", "--quiet", *rules]
     command += ["--target-version", "py311", "--output-format", "concise"]
@@ -105,7 +115,7 @@ def test_the_tool_names_the_test_that_kills_a_mutant_or_fails(
     tried = [replace(CATALOGUE[name], tests=one_file) for name in names]
     finders = tmp_path / "finders.json"
     finders.write_text(json.dumps({"token-by-its-id": f"{one_file[0]}::test_renamed_since"}))
-    assert asyncio.run(find_all(tried, jobs=2, finders=finders, record=True)) == 1
+    assert asyncio.run(find_all(tried, jobs=2, finders=finders, promised={}, record=True)) == 1
     output = capsys.readouterr().out
     (finder,) = read_finders(finders).values()
     assert f": {finder}\n" in output

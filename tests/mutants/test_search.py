@@ -47,11 +47,13 @@ def _find(finders: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
     monkeypatch.setattr(search, "planted", lambda _mutant: nullcontext(planted))
     monkeypatch.setattr(search, "tests_for", lambda _mutant: ([], [FILE]))
 
-    def find(*tests: str, record: bool = True) -> tuple[int, str]:
+    def find(*tests: str, record: bool = True, promised: tuple[str, ...] = ()) -> tuple[int, str]:
         text = HEAD + "".join(f"def test_{name}(request):\n    {TESTS[name]}\n" for name in tests)
         for tree in (clean, planted):
             write(tree, {FILE: text, "pytest.ini": ""})
-        return asyncio.run(find_all([FIRST], 1, finders, record=record)), capsys.readouterr().out
+        pairs = {FIRST.name: [f"{FILE}::test_{name}" for name in promised]} if promised else {}
+        code = asyncio.run(find_all([FIRST], 1, finders, pairs, record=record))
+        return code, capsys.readouterr().out
 
     return find
 
@@ -86,6 +88,14 @@ def test_a_test_that_ci_leaves_out_is_no_finder(find, finders: Path) -> None:
     assert read_finders(finders) == {}
 
 
+def test_every_test_that_a_promise_names_must_find_its_mutant(find) -> None:
+    assert find(*TESTS, promised=("finds", "also_finds"))[0] == 0
+    code, output = find(*TESTS, promised=("finds", "passes", "is_broken"))
+    assert code == 1
+    assert f"passes although its promise is broken: {FILE}::test_passes\n" in output
+    assert f"fails without any mutant: {FILE}::test_is_broken\n" in output
+
+
 def test_nothing_is_recorded_unless_asked(find, finders: Path) -> None:
     assert find("finds", record=False)[0] == 0
     assert read_finders(finders) == {}
@@ -99,12 +109,21 @@ def test_recording_keeps_other_results_and_drops_unknown_mutants(finders: Path) 
 
 def test_shards_divide_the_catalogue_and_do_not_shift_as_tests_are_recorded() -> None:
     def names(*arguments: str) -> list[str]:
-        return [each.name for each in select(_parser().parse_args(arguments), {FIRST.name: "a"})]
+        options = _parser().parse_args(arguments)
+        return [each.name for each in select(options, {FIRST.name: "a"}, {})]
 
     shards = [names("--shard", f"{number}/3") for number in (1, 2, 3)]
     assert sorted(name for shard in shards for name in shard) == sorted(names())
     assert names("--shard", "1/3", "--missing") == shards[0][1:]
     assert names("--shard", "2/3", "--missing") == shards[1]
+
+
+def test_the_mutants_of_promises_can_be_selected_and_need_no_recorded_test() -> None:
+    def chosen(option: str) -> list[Mutant]:
+        return select(_parser().parse_args([option]), {}, {SECOND.name: ["a"]})
+
+    assert chosen("--promises") == [SECOND]
+    assert SECOND not in chosen("--missing")
 
 
 def test_since_selects_by_module_entry_and_recorded_test(tmp_path: Path) -> None:
@@ -118,6 +137,6 @@ def test_since_selects_by_module_entry_and_recorded_test(tmp_path: Path) -> None
     write(tmp_path, {FILE: "# not committed"})
     mutants = [Mutant(name, "", name, "", ()) for name in names]
     mutants[1] = replace(mutants[1], new="other")
-    finders = {"finder": f"{FILE}::test_it"}
+    finders = {"finder": [f"{FILE}::test_it"]}
     assert touched_since("HEAD~", mutants, finders, tmp_path) == mutants[:3]
     assert touched_since("HEAD", mutants, finders, tmp_path) == mutants[1:3]

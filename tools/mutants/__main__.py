@@ -27,7 +27,8 @@ from tools.mutants.planting import (
     read_catalogue,
     read_sources,
 )
-from tools.mutants.search import Outcome, search
+from tools.mutants.promises import PROMISES, promised_tests, read_promises
+from tools.mutants.search import Outcome, search, try_each
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -40,7 +41,8 @@ def main(arguments: Sequence[str]) -> int:
     # The tests run in sessions of their own, and would outlive this process.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        mutants = select(options, read_finders(FINDERS))
+        promised = promised_tests(read_promises(options.promises or PROMISES))
+        mutants = select(options, read_finders(FINDERS), promised)
         if options.check:
             check_all_apply(mutants, read_sources())
             return 0
@@ -48,8 +50,10 @@ def main(arguments: Sequence[str]) -> int:
             return run_with(mutants, command)
         if options.jobs < 1:
             raise PlantingError("--jobs must be at least 1")
-        return asyncio.run(find_all(mutants, options.jobs, FINDERS, record=options.record))
-    except (PlantingError, GitError) as problem:
+        return asyncio.run(
+            find_all(mutants, options.jobs, FINDERS, promised, record=options.record)
+        )
+    except (PlantingError, GitError, OSError) as problem:
         print(f"mutants: {problem}", file=sys.stderr)
         return 2
     except KeyboardInterrupt:
@@ -57,25 +61,29 @@ def main(arguments: Sequence[str]) -> int:
         return 130
 
 
-def select(options: argparse.Namespace, finders: Mapping[str, str]) -> list[Mutant]:
-    """Returns the mutants that the options ask for."""
+def select(
+    options: argparse.Namespace, finders: Mapping[str, str], promised: Mapping[str, Sequence[str]]
+) -> list[Mutant]:
+    """Returns the mutants that the options ask for. `promised` has the tests of the promises."""
     catalogue = read_catalogue()
-    unknown = [name for name in options.names if name not in catalogue]
+    unknown = [name for name in (*options.names, *promised) if name not in catalogue]
     if unknown:
         raise PlantingError(f"no mutant is called {unknown[0]}; see tools/mutants/catalogue")
     shard = re.fullmatch(r"(\d+)/(\d+)", options.shard)
     if shard is None or not 1 <= int(shard[1]) <= int(shard[2]):
         raise PlantingError(f"--shard takes I/N, with I from 1 to N, not {options.shard}")
     # Before the filters, so that a mutant stays in its shard while others are being recorded.
-    names = list(options.names or catalogue)[int(shard[1]) - 1 :: int(shard[2])]
-    mutants = [catalogue[name] for name in names if not (options.missing and name in finders)]
-    return touched_since(options.since, mutants, finders) if options.since else mutants
+    names = list(options.names or (promised if options.promises else catalogue))
+    names = names[int(shard[1]) - 1 :: int(shard[2])]
+    tests = {**{name: [test] for name, test in finders.items()}, **promised}
+    mutants = [catalogue[name] for name in names if not (options.missing and name in tests)]
+    return touched_since(options.since, mutants, tests) if options.since else mutants
 
 
 def touched_since(
-    revision: str, mutants: Sequence[Mutant], finders: Mapping[str, str], tree: Path = ROOT
+    revision: str, mutants: Sequence[Mutant], tests: Mapping[str, Sequence[str]], tree: Path = ROOT
 ) -> list[Mutant]:
-    """Returns the mutants whose module, recorded test file or replacement has changed."""
+    """Returns the mutants whose module or replacement has changed, or a file of their `tests`."""
     changed, sources = changed_since(tree, revision), read_sources(tree)
     base = fork_point(tree, revision)
     before: dict[str, Any] = {}
@@ -87,7 +95,7 @@ def touched_since(
         entry = before.get(mutant.name, {})
         return (
             (entry.get("old"), entry.get("new")) != (mutant.old, mutant.new)
-            or finders.get(mutant.name, "").partition("::")[0] in changed
+            or any(test.partition("::")[0] in changed for test in tests.get(mutant.name, ()))
             or mutate(mutant, sources)[0].relative_to(tree).as_posix() in changed
         )
 
@@ -104,8 +112,18 @@ def run_with(mutants: Sequence[Mutant], command: Sequence[str]) -> int:
         return subprocess.run(command, env=environment(tree), check=False).returncode
 
 
-async def find_all(mutants: Sequence[Mutant], jobs: int, finders: Path, *, record: bool) -> int:
-    """Prints which test finds each mutant as soon as it is known, and records it if asked."""
+async def find_all(
+    mutants: Sequence[Mutant],
+    jobs: int,
+    finders: Path,
+    promised: Mapping[str, Sequence[str]],
+    *,
+    record: bool,
+) -> int:
+    """Prints which test finds each mutant as soon as it is known, and records it if asked.
+
+    A mutant in `promised` counts as found only if all of its tests there find it.
+    """
     free = asyncio.Semaphore(jobs)
     recorded = read_finders(finders)
     sound: set[str] = set()
@@ -115,7 +133,10 @@ async def find_all(mutants: Sequence[Mutant], jobs: int, finders: Path, *, recor
         async with free:
             started_s = time.monotonic()
             try:
-                outcome = await search(mutant, recorded.get(mutant.name), sound)
+                if mutant.name in promised:
+                    outcome = await try_each(mutant, promised[mutant.name], sound)
+                else:
+                    outcome = await search(mutant, recorded.get(mutant.name), sound)
             except PlantingError as problem:
                 missed.append(f"error: {mutant.name}")
                 report = f"ERROR: {problem}"
@@ -137,6 +158,7 @@ async def find_all(mutants: Sequence[Mutant], jobs: int, finders: Path, *, recor
 def _describe(mutant: Mutant, outcome: Outcome) -> str:
     verdict = "TIMEOUT" if outcome.timed_out else "NOT FOUND"
     lines = [outcome.finder or f"{verdict}: {mutant.mistake}"]
+    lines += [f"passes although its promise is broken: {test}" for test in outcome.blind]
     lines += [f"did not end: {test}" for test in outcome.timed_out]
     lines += [f"fails without any mutant: {test}" for test in outcome.broken]
     return "\n    ".join(lines)
@@ -156,6 +178,14 @@ def _parser() -> argparse.ArgumentParser:
     add("--shard", metavar="I/N", default="1/1", help="only every Nth mutant, from the Ith on")
     add("--check", action="store_true", help="only check that each mutant applies to the sources")
     add("--missing", action="store_true", help="only mutants without a recorded test")
+    add(
+        "--promises",
+        nargs="?",
+        const=PROMISES,
+        type=Path,
+        metavar="FILE",
+        help="only mutants that break a promise of FILE (default: tests/docs/promises.toml)",
+    )
     add("--record", action="store_true", help="write each result to the catalogue's finders.json")
     return parser
 

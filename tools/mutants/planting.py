@@ -46,11 +46,11 @@ def read_catalogue() -> dict[str, Mutant]:
 
 
 def read_sources(tree: Path = ROOT) -> dict[Path, str]:
-    """Returns the text of the product's modules by path, except for generated ones."""
+    """Returns the text of the product's modules and alerts by path, without generated modules."""
     return {
         path: path.read_text()
-        for package in ("cluster", "kvstore")
-        for path in sorted((tree / package).rglob("*.py"))
+        for pattern in ("cluster/**/*.py", "kvstore/**/*.py", "monitoring/alerts.yml")
+        for path in sorted(tree.glob(pattern))
         if "generated" not in path.parts and not path.is_relative_to(tree / "kvstore" / "cluster")
     }
 

@@ -42,6 +42,8 @@ class Outcome:
     timed_out: list[str] = field(default_factory=list)
     broken: list[str] = field(default_factory=list)
     """Tests that also fail without the mutant."""
+    blind: list[str] = field(default_factory=list)
+    """Tests of a promise that pass with the mutant."""
 
     @property
     def set_aside(self) -> list[str]:
@@ -61,13 +63,8 @@ async def search(mutant: Mutant, recorded: str | None, sound: set[str]) -> Outco
             stop = await first_stop(tree, tests, outcome.set_aside)
             if stop is None:
                 return
-            if not stop.has_failed:
-                outcome.timed_out.append(stop.test)
-            elif stop.test in sound or await first_stop(ROOT, [stop.test]) is None:
-                sound.add(stop.test)
+            if await _is_proof(stop, outcome, sound):
                 outcome.finder = stop.test
-            else:
-                outcome.broken.append(stop.test)
             file = stop.test.partition("::")[0]
             tests = tests[tests.index(file) :] if file in tests else []
 
@@ -79,6 +76,33 @@ async def search(mutant: Mutant, recorded: str | None, sound: set[str]) -> Outco
             for files in tests_for(mutant):
                 await try_tests(files)
     return outcome
+
+
+async def try_each(mutant: Mutant, tests: Sequence[str], sound: set[str]) -> Outcome:
+    """Runs each of `tests` on its own. The outcome has a finder only if all find the mutant."""
+    outcome, finders = Outcome(), []
+    with planted(mutant) as tree:
+        for test in tests:
+            stop = await first_stop(tree, [test])
+            if stop is None:
+                outcome.blind.append(test)
+            elif await _is_proof(stop, outcome, sound):
+                finders.append(stop.test)
+    if len(finders) == len(tests):
+        outcome.finder = finders[0]
+    return outcome
+
+
+async def _is_proof(stop: Stop, outcome: Outcome, sound: set[str]) -> bool:
+    """Whether the test failed because of the mutant. If not, `outcome` gets the reason."""
+    if not stop.has_failed:
+        outcome.timed_out.append(stop.test)
+    elif stop.test in sound or await first_stop(ROOT, [stop.test]) is None:
+        sound.add(stop.test)
+        return True
+    else:
+        outcome.broken.append(stop.test)
+    return False
 
 
 async def first_stop(tree: Path, tests: Sequence[str], without: Sequence[str] = ()) -> Stop | None:
