@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.metrics.catalogue import FAMILIES
-from kvstore.metrics.services import BackupMetrics, MirrorMetrics
+from kvstore.metrics.families import MetricFamily
+from kvstore.metrics.services import BackupMetrics, Description, MirrorMetrics
 
 TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "metrics.md"
 MARK: Final = "<!-- from here on written by tools/generate_metrics_page.py -->\n"
@@ -21,15 +22,17 @@ def render() -> str:
     parts = [MARK]
     for topic, families in FAMILIES.items():
         parts.append(_HEADING.format(topic))
-        for family in families:
-            labels = ", ".join(f"`{label}`" for label in family.labels)
-            kind = f"{family.kind}: {labels}" if labels else str(family.kind)
-            parts.append(f"| `{family.name}` | {kind} | {family.help} | {family.alert_when} |\n")
+        parts.extend(map(_row, families))
     parts.append(_HEADING.format("Mirror and continuous backup"))
     for service in (MirrorMetrics, BackupMetrics):
-        for name, metric_kind, help_text, alert_when in service.descriptions().values():
-            parts.append(f"| `{name}` | {metric_kind} | {help_text} | {alert_when} |\n")
+        parts.extend(map(_row, service.descriptions().values()))
     return "".join(parts)
+
+
+def _row(metric: MetricFamily | Description) -> str:
+    labels = ", ".join(f"`{label}`" for label in metric.labels)
+    kind = f"{metric.kind}: {labels}" if labels else str(metric.kind)
+    return f"| `{metric.name}` | {kind} | {metric.help} | {metric.alert_when} |\n"
 
 
 def main() -> None:

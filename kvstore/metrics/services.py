@@ -5,11 +5,11 @@ Each field is a metric. After a change, run `make docs` to regenerate docs/refer
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, ClassVar, NamedTuple
 
-from kvstore.system.exposition import MetricKind, metric_lines
+from kvstore.system.exposition import Labels, MetricKind, metric_lines
 
 
 class Description(NamedTuple):
@@ -19,10 +19,11 @@ class Description(NamedTuple):
     kind: MetricKind
     help: str
     alert_when: str
+    labels: tuple[str, ...]
 
 
-def _metric(help_text: str, alert_when: str = "") -> Any:
-    return field(metadata={"help_text": help_text, "alert_when": alert_when})
+def _metric(help_text: str, alert_when: str = "", labels: tuple[str, ...] = ()) -> Any:
+    return field(metadata={"help_text": help_text, "alert_when": alert_when, "labels": labels})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,6 +41,7 @@ class ServiceMetrics:
                 MetricKind.COUNTER if each.name.endswith("_total") else MetricKind.GAUGE,
                 each.metadata["help_text"],
                 each.metadata["alert_when"],
+                each.metadata["labels"],
             )
             for each in fields(cls)
         }
@@ -50,10 +52,10 @@ class ServiceMetrics:
         An unknown age is reported as `uptime_s`, so that a service which never makes progress
         triggers the same alert as one that has stalled.
         """
-        for attribute, (name, kind, help_text, _) in self.descriptions().items():
+        for attribute, (name, kind, help_text, _, labels) in self.descriptions().items():
             value = getattr(self, attribute)
-            figure = uptime_s if value is None else float(value)
-            yield from metric_lines(name, kind, help_text, (), {(): figure})
+            samples = value if labels else {(): uptime_s if value is None else float(value)}
+            yield from metric_lines(name, kind, help_text, labels, samples)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -83,11 +85,17 @@ class BackupMetrics(ServiceMetrics):
     prefix = "kvstore_backup_"
 
     age_seconds: float | None = _metric(
-        "The backup has every write that is older. While that is unknown, the process's uptime.",
+        "The backup has every write that is older. Before its first base, the time since it began.",
         "It exceeds the span of writes that you can afford to lose.",
     )
     base_age_seconds: float | None = _metric(
         "The age of the newest base. While there is none, the process's uptime."
+    )
+    interval_seconds: float = _metric("The time between two records of changes (`--interval`).")
+    failing: Mapping[Labels, int] = _metric(
+        "1 for each task whose last attempt has failed, with the cause.",
+        "It lasts for minutes: see the backup's log.",
+        ("task", "cause"),
     )
     failures_total: int = _metric(
         "Errors after which the backup tried again.", "It rises for minutes: see the backup's log."

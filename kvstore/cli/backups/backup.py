@@ -54,8 +54,8 @@ def add_backup(parser: Parser) -> None:
     partition at a time.
 
     A continuous backup is always compressed, and --keep needs a unit. SIGTERM ends it with exit
-    code 0. Exit code 2 means that the directory has another writer, or the backup of another
-    cluster.
+    code 0. Exit code 2 means that the directory has the backup of another cluster, or that the S3
+    service lacks a feature. Exit code 3 means that another process writes to the directory.
 
     Only you can read a new backup. Keys keep their remaining TTL. A continuous backup of an idle
     cluster stores only the daily base, and one state after each interruption. Its files stay for up

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
@@ -27,6 +28,7 @@ from kvstore.cli.backups.restore_source import (
     is_directory,
     state_at,
 )
+from kvstore.cli.backups.restore_verify import differs_only_by_expiry
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
@@ -162,11 +164,15 @@ def _restore(options: Options, source: Source, args: Namespace) -> int:
         settings = options.run(lambda client: _check_cluster(client, reader.header, args))
     reader, contents = check_backup(file, settings)
     put, found = options.run_transfer(lambda client: _load_rows(client, source, reader, args))
+    is_same = found is None or found.matches_after_expiry(contents)
+    if is_same and found is not None and found.hash != contents.hash:
+        since_s = -math.inf if args.resume else started_s
+        is_same = options.run_transfer(lambda client: differs_only_by_expiry(client, file, since_s))
     options.run_transfer(_finish_standby)
     # Restore users last, so that their applications never see a partial restore.
     added = options.run(lambda client: try_restore_users(client, reader.users))
     records, contents_hash = contents.records, hex_hash(contents.hash)
-    if found is not None and not found.matches_after_expiry(contents):
+    if found is not None and not is_same:
         print_message(
             f"read back {counted(found.records, 'records')}, contents {hex_hash(found.hash)},"
             f" and {args.file} has {records}, contents {contents_hash}: somebody else writes"

@@ -84,8 +84,8 @@ def state_at(location: Location, at_ms: int | None, *, needs_users: bool) -> Ite
         print_message(f"using the backup's state at {format_time(mark.time_ms)}")
         if needs_users and users.access is not None and not users.is_current:
             print_message(
-                f"the users and roles are those of {format_time(users.time_ms)}: the backup may"
-                " lack later changes to them"
+                f"the users and roles are those of {format_time(users.confirmed_ms)}: the backup"
+                " may lack later changes to them"
             )
         # The time of the keys would select older users if the users have changed since.
         has_later_users = needs_users and users.access is not None and users.time_ms > until_ms

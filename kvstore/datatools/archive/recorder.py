@@ -25,11 +25,17 @@ from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.increments import Increments
 from kvstore.client.admin.positions import SourceWentBack
 from kvstore.datatools.archive.claim import BEAT_S, ArchiveRefused, Claim
+from kvstore.datatools.archive.failures import Failure, describe, failure_of
 from kvstore.datatools.archive.marks import time_between, write_increment
 from kvstore.datatools.archive.names import Base, Cause, format_time
 from kvstore.datatools.archive.retention import Ages, delete_before, oldest_needed_base
 from kvstore.datatools.archive.store import Store
-from kvstore.datatools.archive.tail import BASE_AGE_MS_MAX, Tail, reaches_newest_mark
+from kvstore.datatools.archive.tail import (
+    BASE_AGE_MS_MAX,
+    Tail,
+    reaches_newest_mark,
+    unprotected_since_ms,
+)
 from kvstore.datatools.archive.timeline import Timeline
 from kvstore.datatools.archive.users import UsersWriter
 from kvstore.datatools.mirror.lineage import MoveWatch
@@ -57,6 +63,7 @@ _USERS_EVERY_S: Final = 2.0
 _USERS_TIMEOUT_S: Final = 10.0
 _USERS_REFUSED_S: Final = 300.0
 """The pause of a backup that may not read the users. The nodes log each refusal."""
+_RETENTION: Final = "retention"
 _TEMPORARY: Final = (Unavailable, ResourceExhausted, ScanExpired)
 _SETUP_ERRNOS: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EEXIST)
 
@@ -164,15 +171,24 @@ class Recorder:
         self._current_s: float | None = None
         """The monotonic time up to which the stored increments have all writes."""
         self._restorable_s: float | None = None
+        self._is_left_behind = False
+        """Whether a switchover has moved the keys, and the archive has taken its last mark."""
         self._problems: dict[str, str] = {}
+        self._failing: dict[str, Failure] = {}
+        """Why each task that is being retried has failed last."""
         self._failures = self._written_bytes = 0
 
     def metrics(self) -> BackupMetrics:
         """Returns the current metrics."""
         base, since_s = self._tail.base, self._restorable_s
+        failing = self._failing | (
+            {"increment": Failure.SWITCHOVER} if self._is_left_behind else {}
+        )
         return BackupMetrics(
             age_seconds=None if since_s is None else time.monotonic() - since_s,
             base_age_seconds=None if base is None else max(0, self._now_ms() - base.time_ms) / 1000,
+            interval_seconds=self._schedule.interval_s,
+            failing=dict.fromkeys(failing.items(), 1),
             failures_total=self._failures,
             written_bytes_total=self._written_bytes,
         )
@@ -181,6 +197,8 @@ class Recorder:
         """Backs up until cancelled. Raises KVStoreError or OSError if retrying cannot help."""
         await self._retry("start", self._claim.acquire)
         await self._retry("start", self._load_tail)
+        if not self._tail.number:
+            await self._retry("start", lambda: asyncio.to_thread(self._probe_store))
         jobs = (self._keep_head(), self._add_increments(), self._add_bases(), self._tidy())
         users = UsersWriter(self._store, self._tail)
         tasks = [asyncio.create_task(job) for job in (*jobs, self._add_users(users))]
@@ -199,16 +217,22 @@ class Recorder:
         timeline = await asyncio.to_thread(Timeline, self._store)
         self._tail = tail = await asyncio.to_thread(Tail.load, timeline)
         self._report_problems(timeline)
-        if tail.is_restorable:
-            self._restorable_s = (
-                time.monotonic() - max(0, self._now_ms() - tail.confirmed_ms) / 1000
-            )
+        since_ms = tail.confirmed_ms
+        if not tail.is_restorable:  # a backup that keeps crashing must not look young
+            since_ms = await asyncio.to_thread(unprotected_since_ms, timeline)
+        if since_ms:
+            self._restorable_s = time.monotonic() - max(0, self._now_ms() - since_ms) / 1000
         cluster_id = (await self._client.cluster_map()).cluster_id
         if tail.cluster_id not in ("", cluster_id):
             raise self._replaced_error()
         tail.cluster_id = cluster_id
         resumes = f", from the mark of {format_time(tail.mark.time_ms)}" if tail.mark else ""
         self._report(f"backing up cluster {cluster_id} to {self._store.root}{resumes}")
+
+    def _probe_store(self) -> None:
+        """Refuses a store in which only the first process could write. Blocks."""
+        self._store.probe_listing()
+        self._claim.save(self._tail.head)  # so that `_keep_head` begins with replacing it
 
     # --- the five tasks
 
@@ -228,7 +252,7 @@ class Recorder:
             next_s = time.monotonic() + self._schedule.interval_s
             await self._retry("increment", self._follow_cluster)
             is_due = self._tail.needs_base(self._now_ms(), self._schedule.base_age_ms_max)
-            if is_due and self._next_base.value is _NextBase.NOT_DUE:
+            if is_due and not self._moves.has_moved and self._next_base.value is _NextBase.NOT_DUE:
                 self._next_base.set(_NextBase.DUE)
             with suppress(TimeoutError):
                 async with asyncio.timeout(next_s - time.monotonic()):
@@ -247,16 +271,38 @@ class Recorder:
             await asyncio.sleep(_USERS_EVERY_S if is_allowed else _USERS_REFUSED_S)
 
     async def _tidy(self) -> NoReturn:
+        async def tidy_and_probe() -> None:
+            await self._tidy_once()
+            await asyncio.to_thread(self._store.probe_deleting)
+
+        # Without the probe, a store that refuses deletes would go unnoticed until `--keep` is over.
+        await self._retry(_RETENTION, tidy_and_probe, _BASE_RETRY_S_MAX)
         while True:
-            await self._retry("retention", self._tidy_once, _BASE_RETRY_S_MAX)
             await asyncio.sleep(self._schedule.tidy_every_s)
+            await self._retry(_RETENTION, self._tidy_once, _BASE_RETRY_S_MAX)
 
     # --- their steps
 
     async def _follow_cluster(self) -> None:
+        """Extends the archive to the present, unless a switchover has moved the keys.
+
+        The former cluster lacks the later writes, although its keys still expire. So only a backup
+        that was up to date takes one more mark, for the last writes before the switchover.
+        """
+        await self._increments.require_own_cluster()
+        await self._moves.check()
+        is_behind = self._now_ms() - self._tail.confirmed_ms > self._schedule.stall_ms
+        if not (self._moves.has_moved and (self._is_left_behind or is_behind)):
+            await self._extend_archive()
+        elif self._phase.value is _Phase.STARTING:
+            self._phase.set(_Phase.DETACHED)
+        elif self._next_base.value is _NextBase.AWAITS_MARK:
+            self._next_base.set(_NextBase.DUE)  # without its mark, the base is dropped
+        self._is_left_behind = self._moves.has_moved
+
+    async def _extend_archive(self) -> None:
         """Stores the changes since the newest mark, or begins a new chain if that is impossible."""
         tail = self._tail
-        await self._increments.require_own_cluster()
         if tail.has_clock_gone_back(self._now_ms()):
             self._break_chain(Cause.CLOCK, Cause.CLOCK.explanation)
         if tail.broken_by is None:
@@ -281,7 +327,6 @@ class Recorder:
         wanted = self._next_base.value is _NextBase.AWAITS_MARK
         began_ms, began_s = self._now_ms(), time.monotonic()
         try:
-            await self._moves.check()
             if wanted or tail.broken_by or await increments.has_changes():
                 await self._add_increment()
             elif self._moves.has_moved:  # the archive does not have the writes of this time
@@ -350,7 +395,7 @@ class Recorder:
             await self._write_base(self._client, encoder)
             self._next_base.set(_NextBase.AWAITS_MARK)
             await self._next_base.reach(_NextBase.DUE)
-            if tail.chain != chain or tail.mark is None:
+            if tail.chain != chain or tail.mark is None or tail.number < first:
                 return
             mark, time_ms = tail.number, tail.mark.time_ms
             base = Base(mark, first, chain, time_ms, encoder.bytes)
@@ -413,14 +458,15 @@ class Recorder:
             except ClusterReplaced:
                 raise self._replaced_error() from None
             except (KVStoreError, OSError) as problem:
-                if self._is_final(problem):
+                if job != _RETENTION and self._is_final(problem):
                     raise
                 self._failures += 1
+                self._failing[job] = failure_of(problem)
                 if reported_s is None or time.monotonic() - reported_s > _REPEAT_ERROR_S:
                     reported_s = time.monotonic()
-                    self._report(f"{job} failed, and will be tried again: {_describe(problem)}")
+                    self._report(f"{job} failed, and will be tried again: {describe(problem)}")
             else:
-                if reported_s is not None:
+                if self._failing.pop(job, None):
                     self._report(f"{job} works again")
                 return result
             await asyncio.sleep(pause_s)
@@ -453,9 +499,3 @@ class Recorder:
             f" {self._tail.cluster_id}, and may be the last copy of its data. Name another"
             " directory (with Compose: KVSTORE_BACKUP_NAME in .env)"
         )
-
-
-def _describe(problem: KVStoreError | OSError) -> str:
-    if isinstance(problem, OSError) and problem.filename:
-        return f"{problem.filename}: {problem.strerror}"
-    return str(problem)

@@ -5,19 +5,23 @@ boto3 finds the credentials and the endpoint, in the same variables and files as
 
 from __future__ import annotations
 
+import base64
 import errno
+import hashlib
 import io
+import os
 import re
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 from urllib.parse import unquote_plus
 
 from kvstore.backup.file_io import errors_with_path
-from kvstore.datatools.archive.store import Page, Store
-from kvstore.errors import ConfigurationError, PermissionDenied
+from kvstore.datatools.archive.store import Page, Store, StoreDenied
+from kvstore.errors import ConfigurationError
 
 try:
     import boto3
@@ -45,6 +49,17 @@ _SETUP_ERRORS: Final = (
 _TRANSFER_ERRORS: Final = (exceptions.BotoCoreError, HTTPError)
 """boto3 passes on some errors of urllib3, such as a failure of TLS in the middle of a body."""
 _DIRECTORY_BUCKETS: Final = ("--x-s3", "--xa-s3")
+_DENIED_STATUSES: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+_DENIED_CODES: Final = ("ExpiredToken", "InvalidToken")
+_FULL_CODES: Final = ("QuotaExceeded", "XMinioStorageFull", "XMinioAdminBucketQuotaExceeded")
+_UNSUPPORTED_STATUSES: Final = (
+    HTTPStatus.METHOD_NOT_ALLOWED,
+    HTTPStatus.LENGTH_REQUIRED,
+    HTTPStatus.NOT_IMPLEMENTED,
+)
+_UNSUPPORTED_CODES: Final = ("NotImplemented", "InvalidArgument", "InvalidRequest")
+_PROBE_FOLDER: Final = "probe"
+_PROBES: Final = tuple(f"{_PROBE_FOLDER}/{number}" for number in (3, 0, 4, 1, 2))
 _KEY: Final = re.compile("<Key>([^<]*)</Key>")
 _SIZE: Final = re.compile(r"<Size>(\d+)</Size>")
 _SETUP_HINT: Final = (
@@ -64,7 +79,10 @@ class S3Store(Store):
         super().__init__(url, Path(tempfile.gettempdir()))
         self._bucket, _, path = url.removeprefix("s3://").partition("/")
         self._prefix = f"{path.rstrip('/')}/" if path.rstrip("/") else ""
+        self._quotes_tags = True
+        """Whether a conditional put gets the ETag with its quotes. Ceph wants it without."""
         config = Config(
+            region_name=os.environ.get("AWS_REGION") or None,  # unlike the CLI, boto3 ignores it
             connect_timeout=_CONNECT_TIMEOUT_S,
             read_timeout=_READ_TIMEOUT_S,
             retries={"mode": "standard", "total_max_attempts": _ATTEMPTS},
@@ -76,11 +94,24 @@ class S3Store(Store):
         except ValueError as problem:
             raise ConfigurationError(f"{url}: {problem}: {_SETUP_HINT}") from problem
         self._client.meta.events.register_first("before-parse.s3.ListObjectsV2", _take_contents)
+        self._client.meta.events.register("before-call.s3.DeleteObjects", _add_content_md5)
 
     def close(self) -> None:
         """Closes the connections."""
         super().close()
         self._client.close()
+
+    def probe_listing(self) -> None:
+        """Lists a few new objects, because an empty listing does not show its order."""
+        for name in _PROBES:
+            with self._translating_errors(name):
+                self._client.put_object(Body=b"probe", **self._object(name))
+        list(self.pages(_PROBE_FOLDER, after=sorted(_PROBES)[1]))
+        list(self.pages(_PROBE_FOLDER))
+
+    def probe_deleting(self) -> None:
+        """Deletes the objects of `probe_listing`. That needs the right even if they are absent."""
+        self.delete(list(_PROBES))
 
     def lock(self) -> bool:
         """Returns False, because S3 has no locks."""
@@ -158,6 +189,8 @@ class S3Store(Store):
             )
         for failed in response.get("Errors", ()):
             url = f"s3://{self._bucket}/{failed['Key']}"
+            if failed["Code"] == "AccessDenied":
+                raise StoreDenied(f"{url}: access denied: allow the backup to delete objects")
             raise OSError(errno.EIO, f"not deleted: {failed['Code']}", url)
 
     def read_tagged(self, name: str, bytes_max: int) -> tuple[bytes, str]:
@@ -168,10 +201,35 @@ class S3Store(Store):
             return data[:bytes_max], tag or self._client.head_object(**request)["ETag"]
 
     def replace(self, name: str, data: bytes, tag: str | None) -> None:
-        """Writes a small object with a conditional request."""
-        condition = {"IfNoneMatch": "*"} if tag is None else {"IfMatch": tag}
+        """Writes a small object with a conditional request.
+
+        Raises ConfigurationError if the service refuses a condition that holds.
+        """
+        if tag is None:
+            if self._put_if(name, data, IfNoneMatch="*"):
+                return
+        else:
+            for has_quotes in (self._quotes_tags, not self._quotes_tags):
+                if self._put_if(name, data, IfMatch=tag if has_quotes else tag.strip('"')):
+                    self._quotes_tags = has_quotes
+                    return
+        if tag == (self.read_tagged(name, 1)[1] if self.has(name) else None):
+            raise ConfigurationError(
+                f"{self.describe(name)}: the service refuses a conditional write although its"
+                " condition holds: a continuous backup needs a service with conditional writes"
+            )
+        raise OSError(errno.EIO, "another request has changed it", self.describe(name))
+
+    def _put_if(self, name: str, data: bytes, **condition: str) -> bool:
+        """Writes an object, or returns False if the service says that `condition` is false."""
         with self._translating_errors(name):
-            self._client.put_object(Body=data, **self._object(name), **condition)
+            try:
+                self._client.put_object(Body=data, **self._object(name), **condition)
+            except exceptions.ClientError as problem:
+                if _status_of(problem) != HTTPStatus.PRECONDITION_FAILED:
+                    raise
+                return False
+        return True
 
     def _object(self, name: str) -> dict[str, str]:
         return {"Bucket": self._bucket, "Key": self._prefix + name}
@@ -216,15 +274,21 @@ class S3Store(Store):
             text = " ".join(str(problem).split())
             raise ConfigurationError(f"{url}: {text}: {_SETUP_HINT}") from problem
         except exceptions.ClientError as problem:
-            code = _code_of(problem)
+            code, status = _code_of(problem), _status_of(problem)
             if code == "NoSuchBucket":
                 raise ConfigurationError(
                     f"there is no bucket {self._bucket}: create it, or {_SETUP_HINT}"
                 ) from problem
             if code in ("NoSuchKey", "404"):
                 raise FileNotFoundError(errno.ENOENT, "there is no such object", url) from problem
-            if problem.response.get("ResponseMetadata", {}).get("HTTPStatusCode") == 403:
-                raise PermissionDenied(f"{url}: access denied ({code}): {_SETUP_HINT}") from problem
+            if code in _FULL_CODES or status == HTTPStatus.INSUFFICIENT_STORAGE:
+                raise OSError(errno.ENOSPC, str(problem), url) from problem
+            if code in _DENIED_CODES or status in _DENIED_STATUSES:
+                raise StoreDenied(f"{url}: access denied ({code}): {_SETUP_HINT}") from problem
+            if code in _UNSUPPORTED_CODES or status in _UNSUPPORTED_STATUSES:
+                raise ConfigurationError(
+                    f"{url}: the service does not support a request that kvstore needs: {problem}"
+                ) from problem
             raise OSError(errno.EIO, str(problem), url) from problem
         except _TRANSFER_ERRORS as problem:
             raise OSError(errno.EIO, str(problem), url) from problem
@@ -249,6 +313,16 @@ def _take_contents(
             keys = list(map(unquote_plus, keys))
         response_dict["body"] = rest.encode()
         customized_response_dict["Taken"] = list(zip(keys, map(int, sizes), strict=True))
+
+
+def _add_content_md5(params: dict[str, Any], **_others: object) -> None:
+    """Adds the header that MinIO and others demand for a delete, and that boto3 no longer sends."""
+    digest = hashlib.md5(params["body"], usedforsecurity=False).digest()
+    params["headers"]["Content-MD5"] = base64.b64encode(digest).decode()
+
+
+def _status_of(problem: Any) -> int:
+    return int(problem.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0))
 
 
 def _code_of(problem: Any) -> str:

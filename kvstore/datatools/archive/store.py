@@ -22,10 +22,14 @@ from kvstore.durable import (
     sync_and_close,
     sync_directory,
 )
-from kvstore.errors import CannotStartYet, ConfigurationError
+from kvstore.errors import CannotStartYet, ConfigurationError, PermissionDenied
 
 _DRAFTS: Final = "partial"
 _LOCK: Final = "lock"
+
+
+class StoreDenied(PermissionDenied):
+    """The store, and not the cluster, has refused the credentials or a request."""
 
 
 class StoredFile(NamedTuple):
@@ -85,6 +89,12 @@ class Store(ABC):
         """Yields the files below `folder` whose names sort after `after`, in ascending order."""
         for names, sizes in self.pages(folder, after):
             yield from map(StoredFile, names, sizes or ())
+
+    def probe_listing(self) -> None:  # noqa: B027 - a directory needs no probe
+        """Raises ConfigurationError if the listings of a new store are unfit for an archive."""
+
+    def probe_deleting(self) -> None:  # noqa: B027
+        """Deletes what `probe_listing` has left, and raises the error that `delete` would."""
 
     @abstractmethod
     def lock(self) -> bool:

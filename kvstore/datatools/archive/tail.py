@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Final, Self
 
 from kvstore.backup.increment_file import StoredMark
@@ -71,9 +72,10 @@ class Tail:
         claimed = names.parse_increment(head.increment) if head else None
         is_lost = claimed is not None and claimed.number > tail.number
         tail.increment = claimed if is_lost else tail.increment
-        tail.writer = 1 + max(
-            head.writer if head else 0, tail.increment.writer if tail.increment else 0
-        )
+        # The writer of an idle cluster adds files of users, but no increment.
+        users = (names.parse_users(name) for name, _size in timeline.store.files(names.USERS))
+        writers = (each.writer for each in chain([head, tail.increment], users) if each)
+        tail.writer = 1 + max(writers, default=0)
         if tail.increment is not None:
             confirmed_ms = head.confirmed_ms if head and claimed == tail.increment else 0
             tail.confirmed_ms = tail.latest_ms = max(tail.increment.time_ms, confirmed_ms)
@@ -177,6 +179,14 @@ def reaches_newest_mark(timeline: Timeline) -> bool:
     spans = list(timeline.spans(timeline.bases[-1:])) if timeline.bases else []
     is_base_lost = timeline.head is not None and timeline.head.base in timeline.problems
     return bool(spans) and isinstance(spans[-1], Period) and not is_base_lost
+
+
+def unprotected_since_ms(timeline: Timeline) -> int:
+    """Returns the last time that the newest base restores, or else that of the oldest mark, or 0.
+    Blocks."""
+    ends = [each.end_ms for each in timeline.spans(timeline.bases[-1:]) if isinstance(each, Period)]
+    oldest = next(timeline.increments(), None)
+    return max(ends, default=oldest.time_ms if oldest else 0)
 
 
 def _cluster_id(timeline: Timeline) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import pairwise, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import xxhash
@@ -37,6 +38,8 @@ class FoundUsers(NamedTuple):
     """When the backup read them."""
     is_current: bool
     """Whether the backup would have recorded a change between then and the restored time."""
+    confirmed_ms: int
+    """Unless they are current, the last time at which they were known to be the cluster's."""
 
 
 class UsersWriter:
@@ -96,27 +99,38 @@ def find_users(
 
     If the archive lacks the users of that time, returns older ones, which may be those of `base`.
     """
-    files: list[UsersVersion] = []
-    is_current = False
-    for each in _versions(timeline.store):
-        if each.mark > last.number:
-            break
-        # The clock may have been set back since an earlier chain.
-        if at_ms is None or each.time_ms <= at_ms or each.mark < base.chain:
-            if not each.is_gap:
-                files.append(each)
-            is_current = not each.is_gap and each.writer >= last.writer
-    in_base = FoundUsers(contents.users, contents.header.taken_ms, is_current=False)
-    for each in reversed(files):
-        is_after_base = each.mark >= base.chain and each.time_ms > in_base.time_ms
+    taken_ms = contents.header.taken_ms
+    in_base = FoundUsers(contents.users, taken_ms, is_current=False, confirmed_ms=taken_ms)
+    # The clock may have been set back since an earlier chain.
+    versions = [
+        each
+        for each in takewhile(lambda each: each.mark <= last.number, _versions(timeline.store))
+        if at_ms is None or each.time_ms <= at_ms or each.mark < base.chain
+    ]
+    for each, following in reversed(list(pairwise([*versions, None]))):
+        if each is None or each.is_gap:
+            continue
+        is_current = following is None and _is_last_writer(each, last)
+        end = following if following and _is_gap_after(following, each) else each
+        is_after_base = end.mark >= base.chain and end.time_ms > in_base.time_ms
         if not (is_current or is_after_base or in_base.access is None):
             break
         if (access := _read(timeline, each)) is not None:
             if in_base.access is not None and in_base.access.epoch > access.epoch:
                 break  # the file of a later change is missing
-            return FoundUsers(access, each.time_ms, is_current)
-        is_current = False
+            return FoundUsers(access, each.time_ms, is_current, end.time_ms)
     return in_base
+
+
+def _is_last_writer(version: UsersVersion, last: Increment) -> bool:
+    """Returns whether no other process has added `last` since `version` was written."""
+    is_later = version.mark == last.number and version.writer > last.writer
+    return is_later or version.writer == last.writer
+
+
+def _is_gap_after(gap: UsersVersion, version: UsersVersion) -> bool:
+    """Returns whether `gap` tells until when the writer of `version` has read the users."""
+    return gap.is_gap and gap.writer <= version.writer + 1
 
 
 def check_users(timeline: Timeline) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from kvstore.cli.backups.restore_jobs import (
     require_empty_cluster,
     summarize_cluster,
 )
+from kvstore.cli.backups.restore_verify import differs_only_by_expiry
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import decode_record
@@ -113,6 +115,29 @@ async def test_verification_tolerates_keys_that_expired_since_the_backup(tmp_pat
             assert not (await summarize_cluster(kv)).matches_after_expiry(in_file)
             await kv.delete("key-0003")
             assert not (await summarize_cluster(kv)).matches_after_expiry(in_file)
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_same"),
+    [
+        ({}, True),
+        ({"short": None}, True),
+        ({"long": None}, False),
+        ({"long": b"other"}, False),
+        ({"short": None, "foreign": b"x"}, False),
+    ],
+)
+async def test_verification_compares_the_keys_with_a_ttl(
+    tmp_path: Path, changes: dict[str, bytes | None], is_same: bool
+) -> None:
+    path = tmp_path / "a"
+    async with running(1, 2) as cluster, client_of(cluster) as kv:
+        await kv.put("short", b"x", ttl=600)
+        await kv.put("long", b"x", ttl=86_400)
+        await back_up(cluster, path)
+        for key, value in changes.items():
+            await (kv.delete(key) if value is None else kv.put(key, value, ttl=600))
+        assert await differs_only_by_expiry(kv, path, time.monotonic() - 3600) == is_same
 
 
 async def test_a_restore_refuses_a_cluster_with_a_key_in_any_partition() -> None:

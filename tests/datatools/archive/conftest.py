@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
-from functools import cache
+from contextlib import asynccontextmanager, contextmanager
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
 
-from kvstore import Client, LocalCluster
+from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.backup.reader import BackupReader
+from kvstore.cli.backups.backup_jobs import write_backup
 from kvstore.codec.record import record_value
 from kvstore.datatools.archive.locations import open_store
 from kvstore.datatools.archive.names import format_time, parse_increment
 from kvstore.datatools.archive.rebuild import rebuild
+from kvstore.datatools.archive.recorder import Recorder, Schedule
+from kvstore.datatools.archive.store import Store
 from kvstore.datatools.archive.timeline import Period, Timeline
 from tests.conftest import Command
 from tests.support.waiting import block_until
@@ -82,6 +86,33 @@ def backing_up(
             yield process
         finally:
             process.terminate()
+
+
+@asynccontextmanager
+async def recording_into(
+    cluster: LocalCluster, store: Store, clock=now_ms, *, keep_s=3600, **login
+):
+    """Runs a recorder in this process, and closes `store`. Yields a client and the recorder."""
+
+    def has_begun() -> bool:
+        return task.done() or any(isinstance(each, Period) for each in Timeline(store).spans())
+
+    async with AsyncClient(cluster.endpoints, timeout_s=TIMEOUT_S, **login) as kv:
+        with store:
+            write_base = partial(write_backup, with_clocks=True)
+            recorder = Recorder(kv, store, Schedule(0.05, keep_s), write_base, print, clock)
+            task = asyncio.create_task(recorder.run())
+            try:
+                await eventually(has_begun)
+                yield kv, recorder
+                assert not task.done()
+            finally:
+                task.cancel()
+                await asyncio.wait([task])
+
+
+async def eventually(condition) -> None:
+    await asyncio.to_thread(block_until, condition)
 
 
 def increments_in(folder: Path) -> list[Path]:

@@ -13,23 +13,24 @@ import sys
 import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 from kvstore import AsyncClient, Client, Fenced, LocalCluster
-from kvstore.cli.backups.backup_jobs import write_backup
+from kvstore.cli.backups import restore_jobs
 from kvstore.client.admin import changed_keys, increments
 from kvstore.datatools.archive import recorder as recorder_module
 from kvstore.datatools.archive.names import Cause, format_time
 from kvstore.datatools.archive.recorder import Recorder, Schedule
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Gap, Period
+from kvstore.datatools.mirror import lineage
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import HOST, free_ports
+from kvstore.security.tls import Tls
 from tests.conftest import error_line
 from tests.datatools.archive.conftest import (
     TIMEOUT_S,
@@ -37,9 +38,11 @@ from tests.datatools.archive.conftest import (
     await_mark,
     backing_up,
     end_ms,
+    eventually,
     increments_in,
     listed,
     now_ms,
+    recording_into,
     spans_of,
     state_at,
     time_of,
@@ -87,6 +90,20 @@ def test_a_restore_gives_the_state_of_the_chosen_time(
     for outside in ("2020-01-01 00:00:00", "2999-01-01T00:00:00Z"):
         refused = command("restore", str(folder), "--at", outside, *at_target)
         assert "cannot be restored" in error_line(refused)
+
+
+def test_verify_notices_another_value_of_a_key_with_a_ttl(
+    command, source, target, at_source, at_target, tmp_path, monkeypatch
+):
+    async def overwrite_and_summarize(client):
+        await client.put("session", "other", ttl=3600)
+        return await summarize(client)
+
+    summarize = restore_jobs.summarize_cluster
+    monkeypatch.setattr(restore_jobs, "summarize_cluster", overwrite_and_summarize)
+    source.put("session", "1", ttl=3600)
+    assert command("backup", str(tmp_path / "file"), *at_source).code == 0
+    assert command("restore", str(tmp_path / "file"), "--verify", *at_target).code == 1
 
 
 def test_a_killed_backup_continues_with_the_writes_that_it_missed(
@@ -278,22 +295,9 @@ class FillingStore(DirectoryStore):
 @asynccontextmanager
 async def recording(cluster: LocalCluster, folder: Path, clock=now_ms):
     """Runs a recorder in this process. Yields a client, the store, and the recorder."""
-    async with AsyncClient(cluster.endpoints, timeout_s=TIMEOUT_S) as kv:
-        with FillingStore(folder) as store:
-            write_base = partial(write_backup, with_clocks=True)
-            recorder = Recorder(kv, store, Schedule(0.05, 3600), write_base, print, clock)
-            task = asyncio.create_task(recorder.run())
-            try:
-                await eventually(lambda: task.done() or end_ms(folder))
-                yield kv, store, recorder
-                assert not task.done()
-            finally:
-                task.cancel()
-                await asyncio.wait([task])
-
-
-async def eventually(condition) -> None:
-    await asyncio.to_thread(block_until, condition)
+    store = FillingStore(folder)
+    async with recording_into(cluster, store, clock) as (kv, recorder):
+        yield kv, store, recorder
 
 
 @pytest.mark.parametrize("fault", ["is_full", "loses_replies"])
@@ -304,11 +308,27 @@ async def test_no_write_is_lost_while_files_cannot_be_stored(
         setattr(store, fault, True)
         await kv.put("first", "1")
         await eventually(lambda: recorder.metrics().failures_total >= 3)
+        cause = "storage_full" if fault == "is_full" else "storage"
+        await eventually(lambda: ("increment", cause) in recorder.metrics().failing)
         await kv.put("second", "2")
         setattr(store, fault, False)
         await asyncio.to_thread(await_mark, folder, source)
+        await eventually(lambda: not recorder.metrics().failing)
     assert state_at(folder, None, tmp_path / "state") == dict(source.scan())
     assert not list(folder.glob("partial/*"))
+
+
+@pytest.mark.parametrize("has_base", [False, True])
+async def test_a_restart_does_not_reset_the_age_of_a_backup_that_needs_a_base(
+    clusters, recorded, folder, has_base
+):
+    shutil.copytree(recorded, folder)
+    (increments_in(folder)[-1] if has_base else next(folder.glob("bases/*"))).unlink()
+    async with AsyncClient(clusters[0].endpoints, timeout_s=TIMEOUT_S) as kv:
+        store, schedule = DirectoryStore(folder), Schedule(1, 3600)
+        recorder = Recorder(kv, store, schedule, AsyncMock(), print, lambda: now_ms() + 3_600_000)
+        await recorder._load_tail()
+    assert recorder.metrics().age_seconds > 3600
 
 
 async def test_an_idle_cluster_gets_no_snapshot_and_its_backup_no_file(
@@ -406,3 +426,69 @@ def test_the_backup_of_a_cluster_that_has_moved_warns_and_ages(command, folder, 
         warned_ms = now_ms()
         block_until(lambda: metric(port, "age_seconds") > 3)
         assert end_ms(folder) < warned_ms + 2000
+
+
+async def test_no_time_after_a_switchover_is_offered(folder, tmp_path, monkeypatch):
+    """The former cluster still expires keys, gets bases that are due, and outlives restarts."""
+    monkeypatch.setattr(lineage, "MOVE_CHECK_S", 0)
+    ahead_ms = 0
+
+    def clock_ms() -> int:
+        return now_ms() + ahead_ms
+
+    async def await_rounds(recorder: Recorder) -> None:
+        await eventually(lambda: ("increment", "switchover") in recorder.metrics().failing)
+        with patch.object(recorder, "_follow_cluster", wraps=recorder._follow_cluster) as follow:
+            await eventually(lambda: follow.await_count > 10)
+
+    monkeypatch.setattr(Schedule, "stall_ms", 600_000)
+    with LocalCluster(nodes=1, partitions=1) as old, LocalCluster(nodes=1, partitions=1) as new:
+        async with recording(old, folder, clock_ms) as (kv, _store, recorder):
+            for seconds in range(1, 120):
+                await kv.put(f"session/{seconds}", "1", ttl=seconds)
+            await kv.put("last write", "1")
+            await asyncio.to_thread(run_kvstore, "switchover", *at(old), "--to", new.endpoints)
+            await await_rounds(recorder)
+            files, sessions = increments_in(folder), await kv.count()
+            while await kv.count() >= sessions - 1 > 5:
+                await asyncio.sleep(0.1)
+            await await_rounds(recorder)
+            ahead_ms = 2 * 86_400_000
+            await await_rounds(recorder)
+        async with recording(old, folder, clock_ms) as (_kv, _store, recorder):
+            await await_rounds(recorder)
+    assert increments_in(folder) == files
+    assert spans_of(folder)[-1].end_ms < now_ms()
+    assert b"last write" in state_at(folder, None, tmp_path / "state")
+
+
+def run_kvstore(*words: str) -> subprocess.CompletedProcess:
+    line = sys.executable, "-P", "-m", "kvstore", *words
+    return subprocess.run(line, check=True, stdout=subprocess.PIPE)
+
+
+async def test_a_backup_says_that_its_token_is_revoked_and_goes_on_with_a_new_one(
+    folder, tmp_path, capsys
+):
+    token_file = tmp_path / "token"
+    with LocalCluster(nodes=1, partitions=1, secure=True) as cluster:
+        tls = cluster.tls
+        admin = f"--tls-ca={tls.ca}", f"--tls-cert={tls.cert}", f"--tls-key={tls.key}", *at(cluster)
+
+        async def manage_user(*words: str) -> bytes:
+            done = await asyncio.to_thread(run_kvstore, "user", *words, *admin)
+            return done.stdout
+
+        await manage_user("add", "backup")
+        await manage_user("grant", "backup", "admin")
+        token_file.write_bytes(await manage_user("token", "backup"))
+        login = {"tls": Tls(ca=tls.ca), "token": token_file}
+        async with recording_into(cluster, DirectoryStore(folder), **login) as (kv, recorder):
+            token = await manage_user("token", "backup", "--revoke-others")
+            await eventually(lambda: ("increment", "login") in recorder.metrics().failing)
+            (tmp_path / "new").write_bytes(token)
+            (tmp_path / "new").rename(token_file)
+            await eventually(lambda: not recorder.metrics().failing)
+            await kv.put("later", "1")
+            await eventually(lambda: b"later" in state_at(folder, None, tmp_path / "state"))
+    assert "Create a new one with kvstore user token" in capsys.readouterr().out

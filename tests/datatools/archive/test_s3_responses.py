@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import os
-import threading
+import asyncio
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from unittest.mock import Mock
 
@@ -11,9 +10,14 @@ import pytest
 from botocore.response import StreamingBody
 from urllib3.exceptions import SSLError
 
+from kvstore.datatools.archive.failures import failure_of
 from kvstore.datatools.archive.s3 import S3Store
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.local.plan import HOST
+from tests.datatools.archive.bucket import Bucket, error, serving_s3
+from tests.datatools.archive.conftest import await_mark, eventually, recording_into, state_at
+
+URL = "s3://bucket/shop"
 
 
 @pytest.fixture
@@ -30,22 +34,14 @@ def responses(monkeypatch):
             self.end_headers()
             self.wfile.write(body[:sent])
 
-    with HTTPServer((HOST, 0), Handler) as server:
-        for name in [each for each in os.environ if each.startswith("AWS_")]:
-            monkeypatch.delenv(name)
-        for name, value in {
-            "AWS_ENDPOINT_URL": f"http://{HOST}:{server.server_port}",
-            "AWS_ACCESS_KEY_ID": "tester",
-            "AWS_SECRET_ACCESS_KEY": "only-for-tests",
-            "AWS_EC2_METADATA_DISABLED": "true",
-            "AWS_CONFIG_FILE": os.devnull,
-            "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
-            "no_proxy": HOST,
-        }.items():
-            monkeypatch.setenv(name, value)
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+    with serving_s3(HTTPServer((HOST, 0), Handler)):
         yield queue
-        server.shutdown()
+
+
+@pytest.fixture
+def bucket():
+    with serving_s3((bucket := Bucket()).server()):
+        yield bucket
 
 
 def listing(*keys: str, between: str = "") -> tuple[bytes, None]:
@@ -79,8 +75,96 @@ def test_the_keys_of_a_listing_are_decoded(responses, between):
         assert list(store.files("bases")) == [("bases/1", 7), ("bases/2", 7)]
 
 
-@pytest.mark.parametrize("bucket", ["bucket", "bucket--usw2-az1--x-s3"])
-def test_a_bucket_that_lists_unsorted_is_refused(responses, bucket):
+@pytest.mark.parametrize("name", ["bucket", "bucket--usw2-az1--x-s3"])
+def test_a_bucket_that_lists_unsorted_is_refused(responses, name):
     responses.append(listing("bases/2", "bases/1"))
-    with S3Store(f"s3://{bucket}") as store, pytest.raises(ConfigurationError, match="in order"):
+    with S3Store(f"s3://{name}") as store, pytest.raises(ConfigurationError, match="in order"):
         list(store.files("bases"))
+
+
+@pytest.mark.parametrize("tag_form", ['"{}"', "{}"])
+def test_only_the_version_that_was_read_is_replaced(bucket, tag_form):
+    bucket.tag_form = tag_form
+    with S3Store(URL) as store:
+        store.replace("head", b"1", None)
+        _data, tag = store.read_tagged("head", 1)
+        store.replace("head", b"2", tag)
+        for outdated in (tag, None):
+            with pytest.raises(OSError, match="another request has changed it"):
+                store.replace("head", b"3", outdated)
+    assert bucket.objects == {"shop/head": b"2"}
+
+
+def test_aws_region_takes_precedence_as_in_the_aws_cli(bucket, monkeypatch):
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-west-1")
+    for region in ("us-west-1", "eu-north-1"):
+        with S3Store(URL) as store:
+            store.has("head")
+        assert f"/{region}/s3/" in bucket.last_signature
+        monkeypatch.setenv("AWS_REGION", "eu-north-1")
+
+
+@pytest.mark.process
+async def test_a_backup_restarts_and_deletes_old_files_despite_the_quirks_of_ceph_and_minio(
+    bucket, clusters, source, tmp_path
+):
+    bucket.tag_form, bucket.wants_content_md5 = "{}", True
+    async with recording_into(clusters[0], S3Store(URL)):
+        pass
+    first = {name for name in bucket.objects if name.split("/")[1] not in ("head.json", "users")}
+    async with recording_into(clusters[0], S3Store(URL), keep_s=1):
+        source.put("after the restart", "1")
+        await eventually(
+            lambda: source.increment("count") and first.isdisjoint(bucket.objects.copy())
+        )
+        await asyncio.to_thread(await_mark, URL, source)
+    assert state_at(URL, None, tmp_path / "state") == dict(source.scan())
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("quirk", "value", "reason"),
+    [
+        ("has_conditions", False, "does not support"),
+        ("tag_form", "W/{}", "needs a service with conditional writes"),
+        ("sorts", False, "does not list its objects in order"),
+        ("obeys_start_after", False, "does not list its objects in order"),
+    ],
+)
+def test_a_service_that_lacks_a_feature_is_refused_at_the_first_start(
+    bucket, command, at_source, quirk, value, reason
+):
+    setattr(bucket, quirk, value)
+    refused = command("backup", "--continuous", URL, *at_source)
+    assert (refused.code, reason in refused.err) == (2, True)
+    assert not any(name.endswith(".increment") for name in bucket.objects)
+
+
+@pytest.mark.process
+async def test_a_backup_that_may_not_delete_says_so_from_its_start_and_goes_on(
+    bucket, clusters, source, capsys
+):
+    bucket.refusals["POST"] = error(403, "AccessDenied")
+    async with recording_into(clusters[0], S3Store(URL)) as (_kv, recorder):
+        await eventually(lambda: ("retention", "storage_denied") in recorder.metrics().failing)
+        bucket.refusals.clear()
+        await eventually(lambda: not recorder.metrics().failing)
+    assert "retention failed, and will be tried again: s3://" in capsys.readouterr().out
+    assert not any("probe" in name for name in bucket.objects)
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "cause"),
+    [
+        (403, "InvalidAccessKeyId", "storage_denied"),
+        (400, "ExpiredToken", "storage_denied"),
+        (403, "QuotaExceeded", "storage_full"),
+        (507, "XMinioStorageFull", "storage_full"),
+        (404, "NoSuchBucket", "storage"),
+    ],
+)
+def test_a_refusal_of_the_service_has_its_cause(bucket, status, code, cause):
+    bucket.refusals["PUT"] = error(status, code)
+    with S3Store(URL) as store, pytest.raises((OSError, KVStoreError)) as refusal:
+        store.replace("head", b"1", None)
+    assert failure_of(refusal.value) == cause

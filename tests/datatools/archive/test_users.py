@@ -47,6 +47,9 @@ class Backup(Archive):
     def at(self, second):
         return users_at(self.folder, second and round(1000 * second), self.folder / "state")
 
+    def timeline(self):
+        return Timeline(DirectoryStore(self.folder))
+
     def files(self):
         return sorted(self.folder.glob("users/*"))
 
@@ -79,6 +82,41 @@ def test_a_restore_names_the_time_of_the_users_if_a_later_process_recorded_none(
     backup.add_increment({}, writer=2)
     checked = command("restore", str(backup.folder), "--check", "--at", format_time(3000))
     assert f"the users and roles are those of {format_time(2000)}" in checked.err
+
+
+@pytest.mark.parametrize("has_later_base", [False, True])
+def test_a_restore_names_the_last_time_at_which_the_users_were_read(
+    backup, command, has_later_base
+):
+    if has_later_base:
+        backup.add_base({})
+    backup.sees("ada", after_s=5)
+    backup.writer.record_gap()
+    checked = command("restore", str(backup.folder), "--check", "--at", format_time(60_000))
+    assert f"those of {format_time(1000 * backup._number + 1)}" in checked.err
+
+
+def test_the_gap_of_a_much_later_process_confirms_no_users(backup, command):
+    backup.add_increment({}, writer=2)
+    UsersWriter(DirectoryStore(backup.folder), Tail.load(backup.timeline())).record_gap()
+    checked = command("restore", str(backup.folder), "--check", "--at", format_time(4000))
+    assert f"the users and roles are those of {format_time(2000)}" in checked.err
+
+
+def test_a_backup_of_an_idle_cluster_still_records_users_after_the_loss_of_its_head(backup):
+    for number, (writer, name) in enumerate([(5, "eve"), (0, "bob")], 1):
+        tail = Tail.load(backup.timeline())
+        tail.writer = writer or tail.writer  # the lost head had counted some restarts
+        users = Access(1 + number, [], [User(name, (), ())])
+        UsersWriter(DirectoryStore(backup.folder), tail).record(users, 2000 + 100 * number)
+    assert backup.at(None) == (["bob"], True)
+
+
+def test_users_are_not_current_under_a_later_process_with_a_lower_number(backup):
+    backup.tail.writer = 5
+    backup.sees("bob")
+    backup.add_increment({}, writer=2)
+    assert backup.at(None) == (["bob"], False)
 
 
 def test_deleting_old_files_keeps_the_users_that_are_still_needed(backup):
