@@ -2,15 +2,32 @@
 #
 # severity critical: clients notice, or will soon, or a disaster would lose data.
 # warning: look at it within a day.
+#
+# The labels `namespace` and `service`, which the Prometheus Operator adds, tell clusters apart.
 groups:
   - name: kvstore
     rules:
       - alert: KvstoreNodeDown
-        expr: up{job="kvstore"} == 0
+        # A node is down, keeps crashing, or has vanished, like a pod that cannot be scheduled.
+        # The other nodes tell a vanished node from a removed one. The last part covers all nodes.
+        expr: >-
+          up{job="kvstore"} == 0
+          or changes(up{job="kvstore"}[5m]) > 4
+          or (
+            count by (job, namespace, service) (last_over_time(up{job="kvstore"}[2m]))
+            < max by (job, namespace, service) (kvstore_nodes)
+            and max by (job, namespace, service) (kvstore_silent_nodes) > 0
+          )
+          or (
+            max by (job, namespace, service) (max_over_time(up{job="kvstore"}[6h]))
+            unless max by (job, namespace, service) (up{job="kvstore"})
+          )
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Node {{ $labels.instance }} does not answer."
+          summary: >-
+            {{ if $labels.instance }}Node {{ $labels.instance }} does not answer.
+            {{- else }}Nodes have vanished from the targets of Prometheus.{{ end }}
 
       - alert: KvstorePartitionsLeaderless
         expr: kvstore_partitions_leaderless > 0
@@ -34,7 +51,11 @@ groups:
           summary: "{{ $value }} partitions led by {{ $labels.instance }} have a replica that is down, full or far behind."
 
       - alert: KvstoreSinglePointOfFailure
-        expr: sum by (job, loss) (kvstore_groups_at_risk{avoidable="true"}) > 0
+        # The last part keeps a long rolling restart from counting.
+        expr: >-
+          sum by (job, namespace, service, loss) (kvstore_groups_at_risk{avoidable="true"}) > 0
+          unless on (job, namespace, service)
+          abs(time() - process_start_time_seconds{job="kvstore"}) < 300
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -44,7 +65,8 @@ groups:
         # The links from a node that is down are cut too, but KvstoreNodeDown covers that node.
         expr: >-
           kvstore_link_faulty == 1
-          and on (job, sender) label_replace(kvstore_info, "sender", "$1", "node", "(.*)")
+          and on (job, namespace, service, sender)
+          label_replace(kvstore_info, "sender", "$1", "node", "(.*)")
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -91,14 +113,18 @@ groups:
       - alert: KvstoreRefusals
         expr: >-
           sum by (instance, reason)
-          (rate(kvstore_refusals_total{reason=~"overloaded|queue_full|unavailable"}[5m])) > 1
+          (rate(kvstore_refusals_total{reason=~"overloaded|queue_full|unavailable"}[2m])) > 1
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.instance }} refuses {{ $value | humanize }} requests a second: {{ $labels.reason }}."
 
       - alert: KvstoreElections
-        expr: rate(kvstore_raft_elections_total[5m]) > 0
+        # The last part keeps a long rolling restart from counting.
+        expr: >-
+          rate(kvstore_raft_elections_total[5m]) > 0
+          unless on (job, namespace, service)
+          abs(time() - process_start_time_seconds{job="kvstore"}) < 300
         for: 20m
         labels: {severity: warning}
         annotations:
@@ -127,7 +153,10 @@ groups:
           summary: "Node {{ $labels.instance }} is overloaded, and holds new work back."
 
       - alert: KvstoreNodeBusy
-        expr: rate(kvstore_round_duration_seconds_sum[5m]) > 0.8
+        # The rounds leave out the time for reading and answering calls.
+        expr: >-
+          rate(kvstore_round_duration_seconds_sum[5m]) > 0.8
+          or rate(process_cpu_seconds_total{job="kvstore"}[5m]) > 0.9
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -149,9 +178,10 @@ groups:
   - name: kvstore-copies
     rules:
       - alert: KvstoreMirrorDown
-        # The second part covers a target that has vanished, such as a pod that cannot be scheduled.
+        # It is down, keeps crashing, or has vanished, like a pod that cannot be scheduled.
         expr: >-
           up{job="kvstore-mirror"} == 0
+          or changes(up{job="kvstore-mirror"}[20m]) > 4
           or (
             max by (job, namespace, service) (max_over_time(up{job="kvstore-mirror"}[6h]))
             unless max by (job, namespace, service) (up{job="kvstore-mirror"})
@@ -183,9 +213,10 @@ groups:
           summary: "Mirror {{ $labels.instance }} fails again and again."
 
       - alert: KvstoreBackupDown
-        # The second part covers a target that has vanished, such as a pod that cannot be scheduled.
+        # It is down, keeps crashing, or has vanished, like a pod that cannot be scheduled.
         expr: >-
           up{job="kvstore-backup"} == 0
+          or changes(up{job="kvstore-backup"}[20m]) > 4
           or (
             max by (job, namespace, service) (max_over_time(up{job="kvstore-backup"}[6h]))
             unless max by (job, namespace, service) (up{job="kvstore-backup"})
@@ -196,14 +227,24 @@ groups:
           summary: "The continuous backup is down."
 
       - alert: KvstoreBackupOld
-        expr: kvstore_backup_age_seconds > 300
+        expr: >-
+          kvstore_backup_age_seconds > 300
+          unless kvstore_backup_age_seconds < kvstore_backup_interval_seconds + 300
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "The continuous backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
 
+      - alert: KvstoreBackupBlocked
+        expr: kvstore_backup_failing == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The continuous backup of {{ $labels.instance }} is blocked in the task {{ $labels.task }}: {{ $labels.cause }}."
+
       - alert: KvstoreBackupFails
-        expr: rate(kvstore_backup_failures_total[5m]) > 0
+        # The backup pauses for up to five minutes between two attempts.
+        expr: rate(kvstore_backup_failures_total[10m]) > 0
         for: 20m
         labels: {severity: warning}
         annotations:

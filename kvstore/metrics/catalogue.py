@@ -18,6 +18,7 @@ from kvstore.metrics.families import MetricFamily
 from kvstore.metrics.sources import MetricSources
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import SectionStatus
+from kvstore.service.rpc.listener import files_max
 from kvstore.system.exposition import Labels, MetricKind, MetricValue
 from kvstore.system.memory import resident_bytes
 
@@ -97,6 +98,11 @@ def _link_figure(
         for link in sources.this_node.links()
         if link.receiver == sources.this_node.node_id
     }
+
+
+def _count_nodes(sources: MetricSources) -> int:
+    cluster_map = sources.this_node.host.meta.map
+    return 0 if cluster_map is None else len(cluster_map.nodes)
 
 
 def _count_moving(sources: MetricSources) -> int:
@@ -230,6 +236,13 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             lambda sources: {(kind,): at for kind, at in sources.certificate_expiries().items()},
             ("certificate",),
             alert_when="Less than 30 days from now.",
+        ),
+        MetricFamily(
+            "kvstore_nodes",
+            MetricKind.GAUGE,
+            "Nodes of the cluster, including those that are down.",
+            _count_nodes,
+            alert_when="Prometheus has fewer targets: a node has vanished.",
         ),
         MetricFamily(
             "kvstore_silent_nodes",
@@ -601,8 +614,8 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         MetricFamily(
             "process_max_fds",
             MetricKind.GAUGE,
-            "The most files and connections that the process may have open.",
-            lambda _sources: process.files_max(),
+            "The most files and connections that the node may have open, at most 65,536.",
+            lambda _sources: files_max(),
         ),
         MetricFamily(
             "process_start_time_seconds",

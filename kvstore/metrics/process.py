@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import resource
 import time
 from contextlib import suppress
 from typing import Final
@@ -21,8 +20,3 @@ def open_files() -> int:
     with suppress(OSError):
         return len(os.listdir(_FILES)) - 1  # minus the descriptor used for the listing
     return 0
-
-
-def files_max() -> int:
-    """Returns the limit on open file descriptors."""
-    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]

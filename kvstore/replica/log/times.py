@@ -72,7 +72,8 @@ class TimedLog:
             self._began_s = None
             self.last_s = began_s, now_s
             if now_s - self._since_s >= _WINDOW_S:
-                self._since_s, self._before_s, self._slowest_s = now_s, self._slowest_s, 0.0
+                self._before_s = self._slowest_s if now_s - self._since_s < 2 * _WINDOW_S else 0.0
+                self._since_s, self._slowest_s = now_s, 0.0
             self._slowest_s = max(self._slowest_s, now_s - began_s)
             self.all.observe(now_s - began_s)
 
@@ -80,11 +81,12 @@ class TimedLog:
     def slowest_s(self) -> float:
         """The duration in seconds of the slowest recent write.
 
-        Recent means the last 30 to 60 s of write activity. A write in progress counts with its
-        duration so far.
+        Recent means about the last minute. A write in progress counts with its duration so far.
         """
-        began_s = self._began_s
-        in_flight_s = 0.0 if began_s is None else self._monotonic_s() - began_s
+        began_s, now_s = self._began_s, self._monotonic_s()
+        in_flight_s = 0.0 if began_s is None else now_s - began_s
+        if now_s - self._since_s >= 2 * _WINDOW_S:  # only a write starts a new window
+            return in_flight_s
         return max(self._before_s, self._slowest_s, in_flight_s)
 
 

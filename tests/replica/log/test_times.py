@@ -62,3 +62,14 @@ def test_the_slowest_log_write_is_reported_while_in_flight_and_later_ages_out() 
     with pytest.raises(OSError, match="the disk failed"):
         log.timed.append(())
     assert log.timed.slowest_s == 11.0
+
+
+def test_a_slow_write_ages_out_on_an_idle_node() -> None:
+    log = SlowLog()
+    log.takes_s = 2.0
+    log.timed.append(())
+    log.now_s += 60
+    assert log.timed.slowest_s == 0.0
+    log.takes_s = 0.5
+    log.timed.append(())
+    assert log.timed.slowest_s == 0.5
