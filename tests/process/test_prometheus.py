@@ -39,6 +39,7 @@ def prometheus(folder: Path, targets: list[str]) -> Iterator[str]:
     config, rules = (FILES / "prometheus.yml").read_text(), (FILES / "alerts.yml").read_text()
     config = re.sub(r"targets: .*", f"targets: {json.dumps(targets)}", config)
     (folder / "prometheus.yml").write_text(config.replace("15s", "1s"))
+    rules = rules.replace("}) < 300", "}) < 0")  # the nodes have only just started
     (folder / "alerts.yml").write_text(re.sub(r"for: .*", "for: 0s", rules))
     address = f"127.0.0.1:{unused_port()}"
     server = subprocess.Popen(
