@@ -47,7 +47,6 @@ from kvstore.client.admin.positions import Position, SourceWentBack
 from kvstore.client.admin.revisions import raise_revisions
 from kvstore.cluster.levels import READ_ONLY_PREFIXES, VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap, upgrade_advice
-from kvstore.cluster.revisions import revision_floor
 from kvstore.datatools.bulk.rows import Update
 from kvstore.datatools.mirror.claims import (
     Diverged,
@@ -88,6 +87,10 @@ TRANSACTION_BYTES: Final = 1 << 20
 Confirm = Callable[[], Awaitable[object]]
 """Raises an error if the target's keys must not be overwritten."""
 
+_REVISIONS_AHEAD: Final = 1 << 16
+"""The least lead of the target's revisions. Mirrors in opposite directions add it in turn at each
+step, so it must be far less than the microseconds of a step. Otherwise the revisions would outrun
+the clock, from which a restore continues (cluster/revisions.py)."""
 _TEMPORARY: Final = (Unavailable, OutcomeUnknown, ResourceExhausted, ScanExpired)
 _CLAIM_IN_DOUBT: Final = (Fenced, ConditionFailed, TransactionConflict)
 
@@ -398,7 +401,7 @@ class Mirror:
         """
         highest = max(position.revisions.values())
         if highest > self._raise_above:
-            floor = revision_floor(highest, time.time_ns() // 1000)
+            floor = max(time.time_ns() // 1000, highest + _REVISIONS_AHEAD)
             try:
                 with label_errors("target"):
                     await raise_revisions(self.target.client, floor)

@@ -127,6 +127,15 @@ def test_the_standbys_tokens_stay_ahead_when_the_sources_revisions_jump(sites: S
     assert sites.run(sites.kv.b.put("lock", "next holder")) > token
 
 
+def test_opposite_mirrors_raise_revisions_more_slowly_than_the_clock_runs(sites: Sites) -> None:
+    for mirror in (sites.mirror(b"east/"), sites.mirror(b"west/", back=True)):
+        mirror.catch_up()
+    ahead_us = time.time_ns() // 1000 + 3600 * 10**6  # as a mirror with a wrong clock leaves it
+    sites.run(raise_revisions(sites.kv.a, ahead_us))
+    sites.wait(10)
+    assert ahead_us < sites.run(sites.kv.b.put("west/lock", "holder")) < ahead_us + 5 * 10**6
+
+
 def test_a_stalled_start_leaves_a_target_alone_that_has_got_keys_meanwhile(sites: Sites) -> None:
     mirror = sites.mirror()
     put_state = mirror.mirror.target._put_state
