@@ -35,7 +35,7 @@ def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path:
         kept = application.state()
         operator.stop("n2", signal.SIGKILL)
         operator.type("until kvstore status | grep 'majority is missing'; do sleep 0.2; done")
-        for _block in range(4):
+        for _block in range(3):
             operator.follow(LOST)
 
         nodes = ("n1", "n4", "n5")

@@ -269,10 +269,15 @@ class _RecoveryPrinter:
                     f"next: {wanted} replicas need {wanted} nodes; start {wanted - len(nodes)} more"
                     f" with empty data directories and --join {nodes[0].address}"
                 )
-            if plan.empty:
+            if self._revokes_tokens(frozen, plan):
                 write_line(
-                    "next: bring back the lost keys with kvstore restore FILE --missing-in"
-                    f" {_format_ranges(plan.empty).replace(' ', '')}"
+                    "next: give your programs, the continuous backup and the mirror new tokens"
+                    " with kvstore user token USER, and restart them"
+                )
+            if empty := _format_ranges(plan.empty).replace(" ", ""):
+                write_line(
+                    "next: bring back the lost keys from a backup that is older than the loss, with"
+                    f" kvstore restore FILE --missing-in {empty}"
                 )
 
     def _print_line(self, text: str) -> None:

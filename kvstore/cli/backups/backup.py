@@ -140,7 +140,8 @@ def add_restore(parser: Parser) -> None:
 
     --missing-in repairs a cluster in use after a recovery. It adds the keys of the given partitions
     that the cluster lacks. If FILE is a backup of the cluster's standby, it also repeats the
-    changes and deletes that the cluster has lost. Keys written since the recovery stay.
+    changes and deletes that the cluster has lost. Keys written or deleted since the recovery stay
+    as they are. FILE must be from before the loss; for a directory, the command names that time.
 
     FILE may be s3://BUCKET/NAME, or the directory of a continuous backup. From a directory, the
     command restores the last state up to the time --at, by default the newest.
@@ -163,8 +164,8 @@ def add_restore(parser: Parser) -> None:
       kvstore restore s3://backups/shop --at '2026-12-26 14:02:59' --prefix redis/0/ --replace
 
     FILE may be a pipe or -, and may be compressed with gzip or xz. The command then copies it to a
-    temporary file first. A restore from S3, from a directory or of a prefix needs room in TMPDIR
-    for up to three times the uncompressed data.
+    temporary file first. A restore from S3, from a directory, of a prefix or with --missing-in
+    needs room in TMPDIR for up to three times the uncompressed data.
 
     For a directory, --list shows the times that can be restored and the gaps between them. --check
     without --at does the same after reading every file.
@@ -176,7 +177,8 @@ def add_restore(parser: Parser) -> None:
     exit codes:
       1  --check: FILE is damaged or truncated; --verify: the cluster differs from FILE
       2  FILE is not a backup or has a newer format; --at is in a gap, or needs a damaged file
-      5  a key prevents the restore, and is named; --resume found other data in the cluster
+      5  a key prevents the restore, and is named; --resume found other data in the cluster;
+         --missing-in has restored nothing, because FILE is from after the loss
 
     Without --replace, --prefix only adds missing keys, and refuses if any key was added or changed
     since the backup. Old pub/sub messages are not published again. --list reads only the newest 500
@@ -191,14 +193,20 @@ def add_restore(parser: Parser) -> None:
     the command warns, and each partition refuses an old fencing token only after a new holder of
     the lock has written there.
 
+    --missing-in leaves out locks, pub/sub messages, and keys whose TTL has ended since the backup,
+    by this machine's clock. It repairs a large Redis collection as a whole, even if only its pages
+    were in the given partitions, and names those that it cannot repair. It warns if the cluster's
+    history no longer shows which keys were deleted since the recovery.
+
     With the backup of a standby, --missing-in repeats changes only within the mirrored prefix, and
     also deletes the keys that have expired in the standby.
 
     JSON: {"records", "put", "seconds", "records_per_second", "contents_hash", "verified", "users",
     "roles"}, where the last two count what the restore added. --check prints the JSON of kvstore
     backup, with "contents_hash" instead of "seconds". --list prints lines of {"kind", "from", "to",
-    "reason"}. --missing-in prints {"put", "kept", "overwritten", "deleted"}, and --prefix and
-    --replace print {"added", "overwritten", "deleted", "kept"}.
+    "reason"}. --missing-in prints {"put", "kept", "overwritten", "deleted", "expired",
+    "deleted_later", "damaged"}, and --prefix and --replace print
+    {"added", "overwritten", "deleted", "kept"}.
     """
     parser.add_argument("file", metavar="FILE", type=parse_location)
     parser.switch("--list", "Only show which times of a continuous backup can be restored.")

@@ -5,13 +5,8 @@ from __future__ import annotations
 import math
 import time
 from argparse import Namespace
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import asdict
-from functools import cache
+from collections.abc import Iterator
 from pathlib import Path
-from tempfile import NamedTemporaryFile
-from typing import IO
 
 from kvstore.backup.contents import ContentsChecksum
 from kvstore.backup.file_format import BackupFooter, BackupHeader
@@ -19,6 +14,7 @@ from kvstore.backup.reader import BackupReader, Chunk
 from kvstore.cli.backups.backup_summary import backup_record, describe_scope, format_mib, hex_hash
 from kvstore.cli.backups.continuous import list_times
 from kvstore.cli.backups.restore_cluster import continue_revisions, restore_users, try_restore_users
+from kvstore.cli.backups.restore_missing import restore_missing
 from kvstore.cli.backups.restore_prefix import restore_prefix
 from kvstore.cli.backups.restore_source import (
     Source,
@@ -36,22 +32,18 @@ from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.cluster.partition.map import ClusterSettings
-from kvstore.codec.record import Record, decode_record
-from kvstore.codec.text import to_json
+from kvstore.codec.record import decode_record
 from kvstore.console.printing import (
     counted,
-    json_line,
     print_message,
     reporting_applied_write,
     shortened,
 )
 from kvstore.datatools.archive.locations import open_store
-from kvstore.datatools.archive.repair import Repair, find_marks
 from kvstore.datatools.bulk.rows import Row
 from kvstore.datatools.bulk.writer import sweeper_keys_last
 from kvstore.datatools.files.importer import Importer, describe_speed
 from kvstore.datatools.mirror.promotion import finish_restored_standby
-from kvstore.durable import sync_directory, sync_file
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
 
 
@@ -83,7 +75,8 @@ def restore(options: Options, args: Namespace) -> int:
 
 def _run_job(options: Options, source: Source, args: Namespace) -> int:
     if args.missing_in:
-        return _restore_missing(options, source.file, args)
+        check_backup(source.file, _settings_of(options))
+        return restore_missing(options, source, args)
     if args.check:
         return _run_check(options, source.file, args)
     if args.users_only:
@@ -124,36 +117,6 @@ def _restore_users(options: Options, file: Path, args: Namespace) -> int:
     added = options.run(lambda client: restore_users(client, saved))
     with reporting_applied_write():
         options.show(added._asdict(), f"restored {added}")
-    return ExitCode.DONE
-
-
-def _restore_missing(options: Options, file: Path, args: Namespace) -> int:
-    cluster = options.run(lambda client: client.cluster_map())
-    settings = cluster.settings
-    if max(args.missing_in) >= settings.partitions:
-        raise ConfigurationError(
-            f"the cluster has no partition {max(args.missing_in)}: its last one is"
-            f" {settings.partitions - 1}"
-        )
-    check_backup(file, settings)
-    with BackupReader.open(file) as reader:
-        rows = backup_rows(reader) if reader.header.is_snapshot else ()
-        marks = find_marks(rows, cluster, print_message)
-    with (
-        BackupReader.open(file) as reader,
-        _saving_replaced() as save,
-        progress(reader.size_bytes, label="restoring") as advance,
-    ):
-        counts = options.run_transfer(
-            lambda client: Repair(client, cluster, args.missing_in, marks, save).run(
-                backup_rows(reader), lambda done: advance(reader.position_bytes, done)
-            )
-        )
-    line = f"restored {counts.put} missing records, and kept {counts.kept} that the cluster has"
-    if any(marks.values()):
-        line += f"; overwrote {counts.overwritten} and deleted {counts.deleted}, as in the standby"
-    with reporting_applied_write():
-        options.show(asdict(counts), line)
     return ExitCode.DONE
 
 
@@ -363,25 +326,3 @@ async def summarize_cluster(client: AsyncClient) -> ContentsChecksum:
             contents.add(key, record.value, expires=record.expiry_ms > 0)
             advance(0, contents.records)
     return contents
-
-
-@contextmanager
-def _saving_replaced() -> Iterator[Callable[[Sequence[tuple[bytes, Record]]], None]]:
-    """Yields a function that durably appends keys and values to a new file for `kvstore import`."""
-    with ExitStack() as files:
-
-        @cache
-        def file() -> IO[bytes]:
-            new = NamedTemporaryFile(prefix="replaced-", suffix=".jsonl", delete=False)  # noqa: SIM115
-            print_message(f"saving the values that are overwritten or deleted in {new.name}")
-            files.enter_context(new)
-            sync_directory(Path(new.name).parent)
-            return new
-
-        def save(records: Sequence[tuple[bytes, Record]]) -> None:
-            for key, record in records:
-                file().write(json_line({"key": to_json(key), "value": to_json(record.value)}))
-            if records:
-                sync_file(file())
-
-        yield save

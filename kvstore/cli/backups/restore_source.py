@@ -33,6 +33,8 @@ class Source(NamedTuple):
     file: Path
     arguments: str
     """The arguments of `kvstore restore` that select the same backup again."""
+    until_ms: int | None = None
+    """For a continuous backup, the Unix time of the state, from which its TTLs count."""
 
 
 def connection_options(args: Namespace) -> str:
@@ -91,7 +93,7 @@ def state_at(location: Location, at_ms: int | None, *, needs_users: bool) -> Ite
         has_later_users = needs_users and users.access is not None and users.time_ms > until_ms
         again_ms = at_ms if has_later_users else until_ms
         at = [] if again_ms is None else ["--at", format_time(again_ms)]
-        yield Source(path, shlex.join([str(location), *at]))
+        yield Source(path, shlex.join([str(location), *at]), until_ms)
 
 
 @contextmanager

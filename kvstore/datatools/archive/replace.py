@@ -40,15 +40,13 @@ from kvstore.datatools.archive.table import BackupTable, KeyPair
 from kvstore.datatools.bulk.pairs import difference
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
 from kvstore.datatools.bulk.scratch import scratch_database
+from kvstore.datatools.bulk.special_keys import KeyKind, kind_in_backup, kind_of
 from kvstore.datatools.bulk.writer import in_batches, write_in_order
 from kvstore.datatools.mirror.ownership import Overruled, Ownership, Role, overlapping
-from kvstore.redis.core.buffer import MESSAGE_TTL_S
-from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.tree.layout import REGISTRY, is_sweeper_key
 from kvstore.redis.write_order import Step, step_of
 
 EXAMPLES_MAX: Final = 5
-_CHANNELS: Final = KeyLayout(b"").channel(b"")
 _SCHEMA: Final = "CREATE TABLE writes (step INTEGER, key BLOB, value BLOB, ttl_ms INTEGER)"
 
 
@@ -253,18 +251,13 @@ def _standby_error(state_key: bytes) -> InvalidArgument:
 
 
 def _is_message(pair: KeyPair) -> bool:
-    """Returns whether the backup has a pub/sub message, which a put would publish again.
-
-    A gateway may have any prefix, so only the short TTL tells a message from other keys.
-    """
-    ttl_ms = pair.saved.expiry_ms if pair.saved else 0
-    return _CHANNELS in pair.key and 0 < ttl_ms <= 1000 * MESSAGE_TTL_S
+    """Returns whether the backup has a pub/sub message, which a put would publish again."""
+    return pair.saved is not None and kind_in_backup(pair.key, pair.saved) is KeyKind.MESSAGE
 
 
 def _may_be_new_message(pair: KeyPair) -> bool:
     """Returns whether only the cluster has the key, and the key looks like a pub/sub message."""
-    key, saved, current = pair
-    return _CHANNELS in key and saved is None and current is not None and current.expiry_ms > 0
+    return pair.saved is None and kind_of(pair.key, pair.current) is KeyKind.MESSAGE
 
 
 def _effect_on(pair: KeyPair, *, is_origin: bool) -> Effect:

@@ -37,8 +37,11 @@ class BackupTable:
 
     def add_keys(self, keys: Iterable[bytes]) -> None:
         """Adds `keys` with empty records, for callers that only ask whether a key is present."""
-        empty = encode_record(b"", 0, 0, 0)
-        self.add((key, empty) for key in keys)
+        self.add_values((key, b"") for key in keys)
+
+    def add_values(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        """Adds keys with records that have only a value."""
+        self.add((key, encode_record(value, 0, 0, 0)) for key, value in rows)
 
     def remove(self, key: bytes) -> None:
         """Removes `key`, if the table has it."""
@@ -58,6 +61,11 @@ class BackupTable:
                 yield KeyPair(key, saved and saved[1], current and current[1])
 
     async def _sorted(self) -> AsyncGenerator[tuple[bytes, Record], None]:
+        for each in self.records():
+            yield each
+
+    def records(self) -> Iterator[tuple[bytes, Record]]:
+        """Yields all keys with their records, in order."""
         for key, record in self._database.execute("SELECT key, record FROM records ORDER BY key"):
             yield key, decode_record(record)
 

@@ -21,10 +21,10 @@ from kvstore.codec.record import Record, decode_record
 from kvstore.codec.routing import partition_for
 from kvstore.codec.steps import LARGE_KEYS_MAX
 from kvstore.datatools.archive.names import Increment
+from kvstore.datatools.bulk.special_keys import is_internal
 from kvstore.datatools.history.differences import has_expired, is_change
 from kvstore.datatools.history.past import BrokenChain, Layer, Past, clock_of
 from kvstore.datatools.history.selection import Selection
-from kvstore.datatools.history.special_keys import is_internal
 
 PAUSE_MS_MIN: Final = 10_000
 """Changes that follow each other more closely may come from one job."""

@@ -29,6 +29,7 @@ from kvstore.backup.increment_file import StoredMark
 from kvstore.codec.steps import LARGE_BYTES_MAX, LARGE_KEYS_MAX
 from kvstore.codec.text import to_cell
 from kvstore.datatools.archive.reading import read_mark
+from kvstore.datatools.bulk.special_keys import database_of, has_pages, is_internal
 from kvstore.datatools.history.differences import (
     TTL_PRECISION_MS,
     Difference,
@@ -39,7 +40,6 @@ from kvstore.datatools.history.differences import (
 from kvstore.datatools.history.later_writes import LaterWrites
 from kvstore.datatools.history.past import Past, clock_of
 from kvstore.datatools.history.selection import Selection
-from kvstore.datatools.history.special_keys import database_of, has_pages, is_internal
 from kvstore.datatools.history.window import Window
 
 _KEYS_AT_ONCE: Final = 256

@@ -15,12 +15,13 @@ from kvstore.client.admin.positions import Position, SourceWentBack
 from kvstore.client.admin.read_only import change_read_only
 from kvstore.datatools.bulk.pairs import difference
 from kvstore.datatools.bulk.rows import Update, is_state_key
+from kvstore.datatools.bulk.special_keys import is_gateway_key
 from kvstore.datatools.mirror.claims import Diverged
 from kvstore.datatools.mirror.overlaps import require_no_other_owner
 from kvstore.datatools.mirror.ownership import Role
 from kvstore.datatools.mirror.sides import label_errors
 from kvstore.datatools.mirror.state import STRAYS_NAMED, MirrorState
-from kvstore.datatools.mirror.strays import KEYS_AT_ONCE, StrayChanges, digests, is_gateway_key
+from kvstore.datatools.mirror.strays import KEYS_AT_ONCE, StrayChanges, digests
 from kvstore.datatools.mirror.target import MirrorTarget
 
 

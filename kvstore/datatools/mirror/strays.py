@@ -11,8 +11,6 @@ unfinished work does not explain. A scan finds the same puts without any history
 
 from __future__ import annotations
 
-import hashlib
-import re
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable, Mapping
 from contextlib import aclosing
@@ -26,6 +24,7 @@ from kvstore.client.admin.changed_keys import ChangedKeys
 from kvstore.codec.routing import partition_for
 from kvstore.datatools.bulk.rows import Update, is_state_key
 from kvstore.datatools.bulk.scratch import scratch_database
+from kvstore.datatools.bulk.special_keys import is_gateway_key
 from kvstore.datatools.mirror.sides import Warn, add_label, current_revisions, label_errors
 from kvstore.datatools.mirror.stored_increment import StoredIncrement
 from kvstore.datatools.mirror.target import MirrorTarget, Write
@@ -36,8 +35,6 @@ _EXPECTED_MAX: Final = 100_000
 """How many of the mirror's writes may await their events. Further ones are read back."""
 KEYS_AT_ONCE: Final = 256
 _SCHEMA: Final = "CREATE TABLE own (digest BLOB PRIMARY KEY) WITHOUT ROWID"
-_CURSOR_OR_MESSAGE: Final = re.compile(rb"\d/\xff\x01\d+\Z|\{channels\}/")
-_SCRIPT: Final = re.compile(rb"scripts/([0-9a-f]{40})\Z")
 
 Found = tuple[bytes, Record | None]
 """A key of the target with its record, or None if the key was deleted."""
@@ -52,17 +49,6 @@ def _digest(key: bytes, value: bytes | None, ttl_ms: int) -> bytes:
     digest = xxh3_64(b"%d %d %d %b" % (value is None, ttl_ms > 0, len(key), key))
     digest.update(value or b"")
     return digest.digest()
-
-
-def is_gateway_key(key: bytes, record: Record | None) -> bool:
-    """Returns whether a Redis gateway may write `key` while it serves only reads.
-
-    These are scripts, cursors and notifications, under any prefix (redis/core/layout.py).
-    """
-    if script := _SCRIPT.search(key):
-        sha1 = record and hashlib.sha1(record.value, usedforsecurity=False).hexdigest().encode()
-        return sha1 in (None, script[1])
-    return _CURSOR_OR_MESSAGE.search(key) is not None
 
 
 class StrayChanges:

@@ -14,11 +14,11 @@ from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.datatools.bulk.pairs import difference, merge_by_key
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
+from kvstore.datatools.bulk.special_keys import is_gateway_key
 from kvstore.datatools.bulk.writer import BATCH_BYTES, BATCH_KEYS
 from kvstore.datatools.mirror.claims import Diverged, require_no_loop
 from kvstore.datatools.mirror.sides import add_label, label_errors, labelled
 from kvstore.datatools.mirror.state import decode_state
-from kvstore.datatools.mirror.strays import is_gateway_key
 from kvstore.datatools.mirror.target import MirrorTarget
 
 COPY_S_PER_MARK: Final = 5.0

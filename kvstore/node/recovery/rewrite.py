@@ -62,6 +62,8 @@ class RecoveryRewrite:
     term: Term
     committed: frozenset[bytes]
     """The ids of the prepared transactions that the recovery commits."""
+    starts_history: bool
+    """Whether the partitions record their changes at once, for a later repair."""
 
     @classmethod
     def from_plan(cls, plan: pb.ThawRequest) -> RecoveryRewrite:
@@ -71,9 +73,10 @@ class RecoveryRewrite:
             txn_ids[at : at + ID_BYTES] for at in range(0, len(txn_ids), ID_BYTES)
         )
         try:
-            return cls(decode_map(plan.map), decode_access(plan.access), Term(plan.term), committed)
+            cluster_map, access = decode_map(plan.map), decode_access(plan.access)
         except CodecError as problem:
             raise InvalidArgument(f"the plan is malformed: {problem}") from None
+        return cls(cluster_map, access, Term(plan.term), committed, plan.start_history)
 
     def check(
         self, directory: DataDirectory, old: ClusterMap | None, replicas: Iterable[Replica]
@@ -110,7 +113,14 @@ class RecoveryRewrite:
             if me in info.replicas:
                 members = Configuration(frozenset(info.members))
                 state = PartitionState(engine, group)
-                fast_forward_partition(state, index, self.term, members, self.committed)
+                fast_forward_partition(
+                    state,
+                    index,
+                    self.term,
+                    members,
+                    self.committed,
+                    starts_history=self.starts_history,
+                )
             else:
                 delete_state(engine, group)
         voters = frozenset(member_of(each, 0) for each in self.map.voters)

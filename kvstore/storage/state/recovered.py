@@ -12,6 +12,7 @@ from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.codec.steps import public_txn_name
+from kvstore.codec.watch.history import HistoryHead, HistoryPoint, encode_head
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import encode_position
 
@@ -22,6 +23,8 @@ def fast_forward_partition(
     term: Term,
     configuration: Configuration,
     committed: Container[bytes],
+    *,
+    starts_history: bool = False,
 ) -> None:
     """Advances a partition's log index and revision to `index`, in one engine write.
 
@@ -32,9 +35,15 @@ def fast_forward_partition(
     A prepared transaction is kept only if its name (`public_txn_name`) is in `committed`.
     Client sessions are kept, because they record exactly the writes that survived. `state`
     must not be used afterwards.
+
+    With `starts_history`, a new history begins at `index`, as if a client had asked for it. A
+    repair reads there which keys were deleted since the recovery.
     """
     batch = state.engine.new_batch()
     batch.delete_range(state.history.prefix, state.history.end)
+    if starts_history:
+        head = HistoryHead((HistoryPoint(state.clock_ms, index, 0),))
+        batch.put(state.history.prefix, encode_head(head))
     for name, intent in list(state.intents.items()):
         if public_txn_name(intent.step.id) not in committed:
             state.intents.set(name, None)

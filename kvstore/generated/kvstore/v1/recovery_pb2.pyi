@@ -12,7 +12,7 @@ class SurveyRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class SurveyResponse(_message.Message):
-    __slots__ = ("node_id", "cluster_id", "replica_id", "incarnation", "address", "attempt", "map", "access", "caller_token_id", "copies", "recoveries", "level", "peers", "uptime_s", "rolled_back")
+    __slots__ = ("node_id", "cluster_id", "replica_id", "incarnation", "address", "attempt", "map", "access", "caller_token_id", "copies", "recoveries", "level", "peers", "uptime_s", "rolled_back", "can_start_history")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
@@ -28,6 +28,7 @@ class SurveyResponse(_message.Message):
     PEERS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
+    CAN_START_HISTORY_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cluster_id: str
     replica_id: int
@@ -43,7 +44,8 @@ class SurveyResponse(_message.Message):
     peers: _containers.RepeatedCompositeFieldContainer[_map_pb2.Node]
     uptime_s: float
     rolled_back: bool
-    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., attempt: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., caller_token_id: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[ReplicaCopy, _Mapping]]] = ..., recoveries: _Optional[_Iterable[_Union[_map_pb2.RecoveryRecord, _Mapping]]] = ..., level: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[_map_pb2.Node, _Mapping]]] = ..., uptime_s: _Optional[float] = ..., rolled_back: bool = ...) -> None: ...
+    can_start_history: bool
+    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., attempt: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., caller_token_id: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[ReplicaCopy, _Mapping]]] = ..., recoveries: _Optional[_Iterable[_Union[_map_pb2.RecoveryRecord, _Mapping]]] = ..., level: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[_map_pb2.Node, _Mapping]]] = ..., uptime_s: _Optional[float] = ..., rolled_back: bool = ..., can_start_history: bool = ...) -> None: ...
 
 class ReadCopyRequest(_message.Message):
     __slots__ = ("partition_id", "copy_id", "start")
@@ -124,18 +126,20 @@ class FreezeResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class ThawRequest(_message.Message):
-    __slots__ = ("attempt", "term", "map", "access", "committed")
+    __slots__ = ("attempt", "term", "map", "access", "committed", "start_history")
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     MAP_FIELD_NUMBER: _ClassVar[int]
     ACCESS_FIELD_NUMBER: _ClassVar[int]
     COMMITTED_FIELD_NUMBER: _ClassVar[int]
+    START_HISTORY_FIELD_NUMBER: _ClassVar[int]
     attempt: int
     term: int
     map: bytes
     access: bytes
     committed: bytes
-    def __init__(self, attempt: _Optional[int] = ..., term: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., committed: _Optional[bytes] = ...) -> None: ...
+    start_history: bool
+    def __init__(self, attempt: _Optional[int] = ..., term: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., committed: _Optional[bytes] = ..., start_history: bool = ...) -> None: ...
 
 class ThawResponse(_message.Message):
     __slots__ = ()

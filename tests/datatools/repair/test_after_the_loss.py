@@ -1,0 +1,87 @@
+"""A repair from a backup that cannot have the lost keys says so, and where they are."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+
+from kvstore import Client, LocalCluster
+from tests.conftest import Command
+from tests.datatools.archive.conftest import at, await_mark, backing_up
+from tests.datatools.repair.conftest import ALL, Scene
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+LOST = {b"order/%d" % number: b"paid" for number in range(20)}
+
+
+def record_present(scene: Scene) -> None:
+    """Runs the continuous backup `archive` until it has the present state."""
+    with backing_up(archive := Path.cwd() / "archive", *at(scene.cluster)):
+        await_mark(archive, scene.kv)
+
+
+@pytest.mark.parametrize("recoveries", [1, 2])
+def test_the_newest_state_is_refused_with_a_command_that_brings_the_keys_back(
+    scene: Scene, recoveries: int
+) -> None:
+    scene.kv.put("survived", "yes")
+    with scene.rolled_back():
+        scene.kv.put_many(LOST)
+        record_present(scene)
+    for _ in range(recoveries):
+        record_present(scene)
+        scene.recover()
+    record_present(scene)
+
+    refused = scene.command("restore", "archive", "--missing-in", ALL)
+    assert (refused.code, refused.out) == (5, b""), refused.err
+    assert "has 20 keys that the cluster lacks" in refused.err
+    named = shlex.split(re.search(r"run kvstore (.*)", refused.err)[1])
+    for _ in range(2):
+        scene.run(*named)
+        assert dict(scene.kv.scan(prefix="order/")) == LOST
+    assert "--at" not in scene.repair("archive")
+
+
+def test_a_later_file_is_refused_unless_it_repairs_a_later_mistake(scene: Scene) -> None:
+    scene.recover()
+    scene.kv.put("later", "value")
+    scene.run("backup", "later.backup")
+    refused = scene.command("restore", "later.backup", "--missing-in", ALL)
+    assert refused.code == 5
+    assert "from after the cluster's recovery" in refused.err
+    scene.kv.delete("later")
+    for _ in range(2):
+        scene.repair("later.backup")
+        assert scene.kv.get("later") == b"value"
+
+
+def test_a_later_file_of_partitions_that_survived_proves_no_loss(scene: Scene) -> None:
+    scene.kv.put("survived", "yes")
+    scene.recover()
+    scene.run("backup", "later.backup")
+    assert "from after the cluster's recovery" in scene.repair("later.backup")
+
+
+def test_the_backup_of_the_survivors_is_refused_for_a_partition_without_a_copy(
+    command: Command, tmp_path: Path
+) -> None:
+    with LocalCluster(nodes=2, partitions=2, replicas=1) as cluster:
+        flags = ("--endpoints", cluster.addresses["n1"], "--timeout", "60")
+        earlier, survivors = str(tmp_path / "earlier"), str(tmp_path / "survivors")
+        with Client(cluster.endpoints, timeout_s=60) as kv:
+            kv.put_many(LOST)
+        assert command("backup", earlier, *flags).code == 0
+        cluster.kill("n2")
+        recovered = command("recover", "--lost", "n2", "--yes", "--backup", survivors, *flags)
+        lost = recovered.out.decode().split()[-2:]
+        refused = command("restore", survivors, *lost, *flags)
+        assert refused.code == 5
+        assert f"no survivor had a copy of partition {lost[1]}" in refused.err
+        assert command("restore", earlier, *lost, *flags).code == 0
+        with Client(flags[1], timeout_s=60) as kv:
+            assert dict(kv.scan()) == LOST

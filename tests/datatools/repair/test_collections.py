@@ -1,0 +1,114 @@
+"""A repair leaves each large Redis collection whole, or names it."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from kvstore.redis.tree.layout import PAGES, RESERVED
+from tests.datatools.repair.conftest import Scene
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+FIELDS = 200
+OLD = b"x" * 100
+
+
+def create(name: str) -> str:
+    return f"HSET {name} " + " ".join(f"f{each:03d} {OLD.decode()}" for each in range(FIELDS))
+
+
+def changed_fields(scene: Scene, name: str) -> dict[bytes, bytes]:
+    """Reads a whole hash, after a sweep."""
+    (reply,) = scene.redis(f"HGETALL {name}")
+    assert len(reply) == 2 * FIELDS
+    return {k: v for k, v in zip(reply[::2], reply[1::2], strict=True) if v != OLD}
+
+
+def partition_of(scene: Scene, name: str) -> int:
+    return scene.kv.locate(f"redis/0/{name}").partition
+
+
+def name_in_other_partition(scene: Scene, name: str) -> str:
+    names = (f"{name}{number}" for number in range(100))
+    return next(each for each in names if partition_of(scene, each) != partition_of(scene, name))
+
+
+def lose_partition_of(scene: Scene, name: str) -> str:
+    partition = partition_of(scene, name)
+    keys = [key for key in scene.kv.scan_keys() if scene.kv.locate(key).partition == partition]
+    scene.kv.delete_many(keys)
+    scene.recover()
+    return str(partition)
+
+
+def test_a_standby_replaces_a_hash_whole_unless_it_was_written_since(scene: Scene) -> None:
+    scene.redis(*map(create, ("written", "idle", "deleted")))
+    with scene.kept_only_by_standby():
+        scene.redis("HSET written f000 lost", "HSET idle f000 lost", "DEL deleted", create("new"))
+    scene.redis("HSET written f199 later")
+    said = scene.repair("standby.backup")
+    assert "restored 1 missing" in said
+    assert "overwrote 1 and deleted 1" in said
+    assert "overwrote 0 and deleted 0" in scene.repair("standby.backup")
+    assert changed_fields(scene, "written") == {b"f199": b"later"}
+    assert changed_fields(scene, "idle") == {b"f000": b"lost"}
+    assert changed_fields(scene, "new") == {}
+    assert scene.redis("EXISTS deleted") == [0]
+
+    scene.run("import", re.search(r"\S+\.jsonl", said)[0])
+    assert changed_fields(scene, "idle") == changed_fields(scene, "deleted") == {}
+    scene.redis("FLUSHDB")
+    scene.redis("PING")
+    assert not list(scene.kv.scan_keys(prefix=b"redis/0/" + RESERVED)), "pages have leaked"
+
+
+@pytest.mark.parametrize("lost", ["root", "pages"])
+@pytest.mark.parametrize("renamed", ["before the backup", "after the backup"])
+def test_a_renamed_hash_is_whole_again_whichever_part_was_lost(
+    scene: Scene, lost: str, renamed: str
+) -> None:
+    new = name_in_other_partition(scene, "old")
+    scene.redis(create("old"))
+    scene.run("backup", "after.backup")
+    scene.redis(f"RENAME old {new}")
+    scene.run("backup", "before.backup")
+    partition = lose_partition_of(scene, new if lost == "root" else "old")
+    scene.repair(f"{renamed.split(maxsplit=1)[0]}.backup", partition)
+    if (lost, renamed) == ("root", "after the backup"):  # the backup has nothing of that partition
+        assert scene.redis(f"EXISTS old {new}") == [0]
+        return
+    if renamed == "after the backup":  # the old name comes back, and must share no page
+        scene.redis("HSET old f000 other")
+        assert changed_fields(scene, "old") == {b"f000": b"other"}
+    assert changed_fields(scene, new) == {}
+
+
+def test_a_hash_that_lost_all_its_newer_pages_goes_back_to_the_backup(scene: Scene) -> None:
+    new = name_in_other_partition(scene, "old")
+    scene.redis(create("old"), f"RENAME old {new}")
+    scene.run("backup", "file.backup")
+    scene.redis(f"HSET {new} f000 lost")
+    said = scene.repair("file.backup", lose_partition_of(scene, "old"))
+    assert f"redis/0/{new} had lost all its pages" in said
+    assert changed_fields(scene, new) == {}
+
+
+def test_collections_that_cannot_be_whole_are_named_and_left_alone(scene: Scene) -> None:
+    def lose_a_page_of(name: str) -> None:
+        prefix = b"redis/0/%b{redis/0/%b}" % (PAGES, name.encode())
+        scene.kv.delete(next(iter(scene.kv.scan_keys(prefix=prefix))))
+
+    scene.redis(create("torn"))
+    lose_a_page_of("torn")
+    scene.run("backup", "file.backup")
+    scene.redis("DEL torn", create("newer"))
+    lose_a_page_of("newer")
+    scene.recover()
+    before = dict(scene.kv.scan())
+    said = scene.repair("file.backup")
+    assert "redis/0/torn was left out" in said
+    assert "redis/0/newer has lost pages" in said
+    assert "could NOT repair 2 collections" in said
+    assert dict(scene.kv.scan()) == before

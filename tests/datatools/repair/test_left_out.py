@@ -1,0 +1,121 @@
+"""A repair brings back a program's lost data, and nothing else."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from kvstore import Client, LocalCluster
+from kvstore.client.lock.holder import new_owner
+from kvstore.client.lock_records import QUEUE_MARKER
+from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.tree import layout
+from tests.conftest import Command
+from tests.datatools.repair.conftest import Scene
+from tests.support.waiting import block_until
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+OWNER = new_owner(Random(1), is_named=False)
+REDIS, DATABASE, ID = KeyLayout(), b"redis/0/", b"{tag}" + b"0" * 24
+WITH_TTL = {
+    b"lock": OWNER,
+    b"lock/queue/{lock}/": QUEUE_MARKER,
+    b"lock/queue/{lock}/%016x/%b" % (1, OWNER.hex().encode()): b"5000",
+    REDIS.cursor(0, 7): b"position",
+    DATABASE + layout.LEASES + ID: b"",
+}
+MESSAGES = {REDIS.channel(b"news"): b"old", REDIS.private_channel(0, b"event"): b"old"}
+GARBAGE = {
+    layout.page_key(DATABASE, ID, 1): b"a page without a root",
+    DATABASE + layout.REGISTRY + ID: b"gone",
+    DATABASE + layout.GARBAGE + ID: layout.encode_garbage_list([1]),
+}
+DATA = {b"order": b"paid", REDIS.script(b"0" * 40): b"return 1", REDIS.channel(b"setting"): b"KEA"}
+
+
+def write_all_kinds(kv: Client) -> None:
+    kv.put_many(DATA | GARBAGE)
+    kv.put_many(WITH_TTL | {b"session": b"valid", b"my/{channels}/a": b"data"}, ttl=3600)
+    kv.put_many(MESSAGES, ttl=10)
+
+
+@pytest.mark.parametrize("source", ["file", "standby"])
+def test_locks_messages_and_garbage_do_not_come_back(scene: Scene, source: str) -> None:
+    if source == "standby":
+        with scene.kept_only_by_standby():
+            write_all_kinds(scene.kv)
+    else:
+        write_all_kinds(scene.kv)
+        scene.run("backup", "file.backup")
+        scene.kv.delete_range(start="")
+        scene.recover()
+    scene.repair(f"{source}.backup")
+    assert dict(scene.kv.scan()) == DATA | {b"session": b"valid", b"my/{channels}/a": b"data"}
+
+
+def test_a_standby_neither_ends_nor_replaces_a_lock_that_has_survived(scene: Scene) -> None:
+    held = {b"released": OWNER, b"passed on": OWNER}
+    scene.kv.put_many(held, ttl=3600)
+    with scene.kept_only_by_standby():
+        scene.kv.delete("released")
+        scene.kv.put("passed on", new_owner(Random(2), is_named=False), ttl=3600)
+    scene.repair("standby.backup")
+    assert dict(scene.kv.scan()) == held
+
+
+def test_ttls_have_run_on_since_the_backup(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    scene.kv.put("ended", "session", ttl=1000)
+    scene.kv.put("running", "session", ttl=5000)
+    scene.run("backup", "file.backup")
+    scene.kv.delete_range(start="")
+    real = time.time_ns
+    monkeypatch.setattr(time, "time_ns", lambda: real() + 2000 * 10**9)
+    assert "left out 1 whose TTL has ended" in scene.repair("file.backup")
+    assert list(scene.kv.scan_keys()) == [b"running"]
+    assert 2000 < scene.kv.ttl("running") <= 3000
+
+
+@pytest.mark.parametrize("source", ["file", "standby"])
+def test_a_key_that_was_deleted_since_the_recovery_stays_deleted(scene: Scene, source: str) -> None:
+    scene.kv.put("survived", "valid")
+    with scene.kept_only_by_standby():
+        scene.kv.put_many(dict.fromkeys(("lost", "put again", "expired again"), "valid"))
+        scene.run("backup", "file.backup")
+    scene.kv.put("put again", "new")
+    scene.kv.put("expired again", "new", ttl=0.01)
+    scene.kv.delete_many(("survived", "put again"))
+    block_until(lambda: scene.kv.get("expired again") is None)
+    for _ in range(2):
+        said = scene.repair(f"{source}.backup")
+        assert dict(scene.kv.scan()) == {b"lost": b"valid"}
+        assert "left out 3 that programs have deleted since the recovery" in said
+        assert "can come back" not in said
+
+
+@pytest.mark.parametrize("history_s", [1, 0])
+def test_without_a_history_the_repair_warns_and_goes_on(
+    command: Command, tmp_path: Path, history_s: int
+) -> None:
+    with (
+        LocalCluster(nodes=1, partitions=1, settings={"history_s": history_s}) as cluster,
+        Client(cluster.endpoints, timeout_s=60) as kv,
+    ):
+        at, file = ("--endpoints", cluster.endpoints, "--timeout"), str(tmp_path / "backup")
+        kv.put("session", "valid")
+        assert command("backup", file, *at, "60").code == 0
+        assert command("recover", "--rolled-back", "--yes", *at, "60").code == 0
+        kv.delete("session")
+        runs = []
+
+        def has_come_back() -> bool:
+            kv.put("other", "write")  # an idle partition keeps its history
+            runs.append(command("restore", file, "--missing-in", "0", *at, "3"))
+            return runs[-1].code == 0 and kv.get("session") is not None
+
+        block_until(has_come_back)
+        warning = "keys that were deleted since the recovery can come back"
+        assert any(warning in each.err for each in runs)
