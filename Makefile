@@ -51,7 +51,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -157,6 +157,9 @@ chaos-gateways: $(READY_DEV) ## Simulate two Redis gateways under faults, in 200
 
 chaos-races: $(READY_DEV) ## Search for orders of messages that break the invariants of transactions, snapshots, TTLs and fences (15 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/races -m chaos
+
+chaos-access: $(READY_DEV) ## Revoke tokens and shrink roles beside simulated faults, in 200 seeds (5 minutes)
+	$(PYTEST) --numprocesses $(JOBS) tests/simulation/access -m chaos
 
 chaos-operator: $(READY_DEV) ## Simulate an operator who stops nodes, edits flags and boots old machines, in 200 seeds (15 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/careless tests/simulation/survival -m chaos

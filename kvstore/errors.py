@@ -116,7 +116,11 @@ class Unauthenticated(KVStoreError):
 
 
 class PermissionDenied(KVStoreError):
-    """None of the user's roles allows the call. Nothing was applied."""
+    """None of the user's roles allows the call. Nothing was applied.
+
+    If a call of several steps, such as `delete_range`, loses its right midway, `outcome` is
+    UNKNOWN, and the message says what the earlier steps have done.
+    """
 
 
 class ReadOnly(KVStoreError):

@@ -20,6 +20,7 @@ jobs:
           - mutants
           - large-models
           - chaos
+          - chaos-access
           - chaos-operator
           - chaos-proxies
           - chaos-redis

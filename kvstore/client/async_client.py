@@ -14,7 +14,7 @@ from kvstore.client.base import unset_if_none
 from kvstore.client.consistency import Receipt, checked_receipts
 from kvstore.client.dispatch.levels import fresh_limits, require_support, within_limits
 from kvstore.client.dispatch.many import delete_each, put_each
-from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
+from kvstore.client.scan.range_ops import DeleteProgress, delete_keys, find_forbidden_key
 from kvstore.client.scan.ranges import parse_deleted_range
 from kvstore.client.txn.attempts import run_until_committed
 from kvstore.client.txn.compare import transact_across_partitions
@@ -611,10 +611,11 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
 
         At least one of `prefix`, `start` and `end` is required; `start=b""` deletes all keys. The
         locks that this client holds stay. The deletion is not atomic: it proceeds page by page in
-        key order, and calls `progress` with the running count after each page. After a failure, the
-        keys deleted so far stay deleted, and you can repeat the call. A key that is written
-        concurrently may or may not be deleted. `timeout_s` applies to each page. `fence` and
-        `receipts` work as in `put_many`.
+        key order, and calls `progress` with the running count after each page. If the user may not
+        delete every key, it deletes none. After a later failure, the keys deleted so far stay
+        deleted: the error then gives their number, and its `outcome` is UNKNOWN. You can repeat the
+        call. A key that is written concurrently may or may not be deleted. `timeout_s` applies to
+        each page. `fence` and `receipts` work as in `put_many`.
         """
         self._usage.deleted_range(prefix, start, end)
         key_range, fence = (
@@ -624,3 +625,9 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         return await delete_keys(
             self._core, key_range, fence, progress, checked_receipts(receipts), timeout_s
         )
+
+    async def _require_deletable(self, start: bytes, end: bytes) -> None:
+        """Raises PermissionDenied if `delete_range` would, for a caller with several ranges."""
+        key_range = parse_deleted_range(self._prefix, UNSET, start, end)
+        if (key := await find_forbidden_key(self._core, key_range, None)) is not None:
+            await self.delete(key[len(self._prefix) :])

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Iterable
+from copy import copy
 from typing import Final, TypeVar, cast
 
 from kvstore.errors import (
     ClientClosed,
     ClusterReplaced,
     InvalidArgument,
+    KVStoreError,
+    Outcome,
     PermissionDenied,
     Unauthenticated,
 )
@@ -24,6 +28,16 @@ FINAL_ERRORS: Final = (
     Unauthenticated,
 )
 """The errors that waiting does not cure. All others count as an outage."""
+_NO_EFFECT: Final = re.compile(r"[;,] nothing was (applied|done|changed)")
+
+
+def after_earlier_steps(problem: KVStoreError, done: str) -> KVStoreError:
+    """Returns the error of a call whose last step has failed with `problem`, after earlier steps
+    have done what `done` says. It has the type of `problem`, but an unknown outcome."""
+    error = copy(problem)
+    error.args = (f"{_NO_EFFECT.sub('', str(problem))}; {done}", *problem.args[1:])
+    error.outcome = Outcome.UNKNOWN
+    return error
 
 
 async def gather_outcomes(operations: Iterable[Awaitable[T]]) -> list[T | BaseException]:

@@ -82,6 +82,8 @@ class Logins:
     async def cluster_allows_anonymous(self) -> bool:
         """Returns whether the cluster accepts callers without a token. Raises Unavailable."""
         async with self._connect(None) as client:
+            if await client._needs_login():
+                return False
             try:
                 await client.cluster_map()
             except Unauthenticated:
@@ -152,6 +154,8 @@ class Logins:
     async def _add(self, token: str | None) -> None:
         client = self._connect(token)
         try:
+            if token is None and await client._needs_login():  # spares the audit log a refusal
+                raise Unauthenticated(_LOGIN_REQUIRED)
             cluster = await self._first_map(client)
             if token is None and not self._allows_anonymous:
                 raise PermissionDenied(

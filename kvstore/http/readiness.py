@@ -28,9 +28,8 @@ class Readiness:
     enough to reach the majority of the nodes.
 
     On a cluster with users, the gateway has no login with which to read. It is then ready if most
-    endpoints report that their partitions have leaders, or if a node refuses an anonymous login:
-    only a node that is in touch with the majority does so. The health checks come first, because
-    each refusal goes into the audit log.
+    endpoints report that their partitions have leaders, or if a node says that it needs a login:
+    only a node that is in touch with the majority does so.
     """
 
     def __init__(self, logins: Logins, health_checks: Callable[[], list[Probe]]) -> None:

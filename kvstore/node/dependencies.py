@@ -18,6 +18,7 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.net.http2.handler import Handler
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.replica.traces import SpanFactory
+from kvstore.security.login import Login
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.state.sessions import SESSIONS_MAX
 from kvstore.system.environment import Clock, FileSystem, GroupMessage, Worker
@@ -130,8 +131,8 @@ class NodeDependencies:
     """The most client sessions that a partition keeps. Must be equal on all nodes of a cluster."""
     level: int = LEVEL
     """The highest feature level that the node supports (kvstore/cluster/levels.py)."""
-    open_channel_for: Callable[[str], OpenChannel] | None = None
-    """Given a user name (empty: anonymous), opens channels that forward that user's calls. If None,
+    open_channel_for: Callable[[Login], OpenChannel] | None = None
+    """Given a forwarding login, opens channels that forward its user's calls. If None,
     `open_channel` serves all users.
     """
     spans: SpanFactory | None = None

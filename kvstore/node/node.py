@@ -326,6 +326,7 @@ class Node:
                 *self._founding.warnings(),
                 *self._dependencies.warnings(),
                 *self._legacy_auth_probe.warnings(),
+                *self._services.auth_interceptor.warnings(),
             ],
             is_founded_by_mistake=lambda: self._founding.refusal in self._founding.warnings(),
             machine=self._dependencies.machine,

@@ -16,6 +16,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.peers import Peers
+from kvstore.security.login import forwarding_login
 
 _TIMEOUT_S: Final = 1.0
 _PROBE_INTERVAL_S: Final = 1.0
@@ -28,7 +29,10 @@ async def requires_auth(dependencies: NodeDependencies, address: str) -> bool | 
         return None
     try:
         await call_once(
-            dependencies.open_channel_for("")(address), STATUS, pb.StatusRequest(), _TIMEOUT_S
+            dependencies.open_channel_for(forwarding_login(""))(address),
+            STATUS,
+            pb.StatusRequest(),
+            _TIMEOUT_S,
         )
     except CallFailed as error:
         is_refused = error.code is Code.UNAUTHENTICATED or STALE_USERS in error.details

@@ -31,8 +31,9 @@ from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT
 from kvstore.node.systemd import SystemdNotifier
 from kvstore.parsing.misspelt import unknown_variables
 from kvstore.replica.disk.prefetch import READER_THREADS
-from kvstore.security.login import NO_LOGIN, Login, forwarding_login
+from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import TlsCredentials
+from kvstore.service.auth import audit
 from kvstore.service.catch_up import STARTING, watch_catch_up
 from kvstore.service.peer.peer_transport import PEERS_BYTES_DEFAULT, PeerTransport
 from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
@@ -100,7 +101,7 @@ def real_dependencies(
             PeerTransport, peer_routes=peer_routes, tls=tls, memory_bytes=peers_bytes
         ),
         open_channel=open_channel,
-        open_channel_for=lambda user: partial(open_channel, login=forwarding_login(user)),
+        open_channel_for=lambda login: partial(open_channel, login=login),
         call_soon=loop.call_soon,
         warnings=lambda: [*warnings(), *(each for server in servers for each in server.warnings())],
         spans=spans,
@@ -308,6 +309,7 @@ def run(
         _log.critical("the node cannot start", reason=str(problem))
         return EXIT_FAILED
     finally:
+        audit.flush_all_refusals()
         if spans is not None:
             spans.close()
 

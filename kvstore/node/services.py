@@ -23,8 +23,10 @@ from kvstore.node.peers import Peers
 from kvstore.node.recovery.copies import CopyAges, CopyReader
 from kvstore.node.recovery.logged_meta import LoggedMetaState
 from kvstore.node.recovery.service import NodeFrozen, RecoveryService
+from kvstore.node.restarted_meta import RestartedMeta
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
+from kvstore.security.login import Login, forwarding_login
 from kvstore.service.admin.access_service import AccessService
 from kvstore.service.admin.admin_service import AdminService
 from kvstore.service.admin.backup_service import BackupService
@@ -63,7 +65,7 @@ class Services:
         self._peers = peers
         self._cleanup = cleanup
         host = this_node.host
-        anonymous = self._client_for("")
+        anonymous = self._client_for(forwarding_login(""))
         user_clients = UserClients(anonymous, self._client_for)
         cleanup.push_async_callback(user_clients.close)
         is_auth_on = settings.auth == "on"
@@ -87,7 +89,7 @@ class Services:
             memory.read_ahead_bytes,
         )
         self.auth_interceptor: Final = AuthInterceptor(
-            host.meta,
+            RestartedMeta(host),
             dependencies.clock.monotonic_s,
             host.parts.follower_reads.has_map_as_of,
             is_on=is_auth_on,
@@ -176,19 +178,19 @@ class Services:
 
     # The node's own clients
 
-    def _channel_opener_for(self, user: str) -> OpenChannel:
-        """Returns a function that opens channels to forward the calls of `user`."""
+    def _channel_opener_for(self, login: Login) -> OpenChannel:
+        """Returns a function that opens channels to forward calls with `login`."""
         open_for = self._dependencies.open_channel_for
-        return self._open_channel if open_for is None else self._with_local_address(open_for(user))
+        return self._open_channel if open_for is None else self._with_local_address(open_for(login))
 
     def _with_local_address(self, open_channel: OpenChannel) -> OpenChannel:
         """Wraps `open_channel` so that calls to this node use its local address."""
         advertised, local = self._settings.advertised_address, local_address(self._settings)
         return lambda address: open_channel(local if address == advertised else address)
 
-    def _client_for(self, user: str) -> AsyncClient:
-        """Returns a client that forwards the calls of `user` (empty: an anonymous caller)."""
-        return self._new_client(self._channel_opener_for(user))
+    def _client_for(self, login: Login) -> AsyncClient:
+        """Returns a client that forwards calls with `login`."""
+        return self._new_client(self._channel_opener_for(login))
 
     def _new_client(self, open_channel: OpenChannel) -> AsyncClient:
         settings, cluster_map = self._settings, self._this_node.host.meta.map

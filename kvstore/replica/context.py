@@ -357,7 +357,8 @@ class PeerOutbox:
     ) -> list[GroupMessage]:
         """Returns `messages` without the entries that `peer` would only throw away."""
         if not self._contacts.accepts_entries(peer):
-            return [each for each in messages if not has_payload(each[1])]
+            # A full node may still store the meta group's entries (space.py).
+            return [each for each in messages if each[0] == META_GROUP or not has_payload(each[1])]
         groups = self._paused[peer][0]
         return [each for each in messages if not (each[0] in groups and has_payload(each[1]))]
 

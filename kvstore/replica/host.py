@@ -230,7 +230,11 @@ class Host:
                 replica = self.replicas.get(group)
                 if replica is None:
                     continue
-                if is_full and has_payload(message):
+                if (
+                    is_full
+                    and has_payload(message)
+                    and not (group == META_GROUP and self.space.accepts_meta_entries)
+                ):
                     has_dropped_entries = True
                     continue
                 if self.parts.applies.is_overloaded(replica) and has_payload(message):

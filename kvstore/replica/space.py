@@ -11,6 +11,9 @@ before the disk is full. At SHORT, a leader accepts only deletes and other write
 data, and keys still expire. At NONE, a leader accepts no writes, and a follower accepts no entries;
 its leader resends them later. Reads and elections continue. A node whose files were deleted is at
 NONE too, because its open files may hold the last copy of the data.
+
+The meta group is exempt while the node only lacks space: its entries and snapshots are small, and a
+node that misses them goes on accepting revoked tokens.
 """
 
 from __future__ import annotations
@@ -82,6 +85,21 @@ class SpaceMonitor:
         return self.space is Space.ENOUGH or (
             self.space is Space.SHORT and frees_space(command, read)
         )
+
+    @property
+    def accepts_meta_entries(self) -> bool:
+        """Whether the node can store the meta group's entries, if necessary in its reserve.
+
+        The last room in the commit log is kept for votes.
+        """
+        return self.space is not Space.NONE or (
+            self._log_has_space and self._refused_by is None and not self.has_lost_files
+        )
+
+    @property
+    def accepts_meta_snapshots(self) -> bool:
+        """Whether the node can install a snapshot of the meta group, which needs a flush."""
+        return self.accepts_meta_entries and self.has_space_to_flush
 
     @property
     def has_lost_files(self) -> bool:

@@ -165,13 +165,18 @@ class Access:
         if known is None:
             if user not in self.users:
                 return NO_RIGHTS
-            roles = [self.roles[name] for name in self.users[user].roles if name in self.roles]
+            roles = self.roles_of(user)
             known = self._rights[user] = Rights(
                 KeyRangeSet.of_prefixes(prefix for role in roles for prefix in role.read),
                 KeyRangeSet.of_prefixes(prefix for role in roles for prefix in role.write),
                 any(role.is_admin for role in roles),
             )
         return known
+
+    def roles_of(self, user: str) -> list[Role]:
+        """Returns the roles of `user`. An unknown user has none."""
+        names = self.users[user].roles if user in self.users else ()
+        return [self.roles[name] for name in names if name in self.roles]
 
     def user_of(self, token: str) -> str | None:
         """Returns the owner of `token`, or None. The secret is compared in constant time."""
@@ -180,6 +185,10 @@ class Access:
             return None
         user, known = self._by_token_id.get(presented.id, (None, _NO_HASH))
         return user if hmac.compare_digest(known, presented.hash) else None
+
+    def owner_of(self, token_id: str) -> str | None:
+        """Returns the user who has the token with this id, or None. An id is no secret."""
+        return self._by_token_id.get(token_id, (None, _NO_HASH))[0]
 
     def with_change(self, change: AccessChange) -> Access:
         """Returns the state after `change`, or this state if the change is outdated or invalid."""

@@ -16,3 +16,5 @@ class Caller:
     node: str | None = None
     """The node that a certificate has authenticated."""
     is_encrypted: bool = False
+    token_id: str = ""
+    """The id of the token that the caller has presented; empty without a well-formed token."""

@@ -22,6 +22,9 @@ TOKEN_HEADER: Final = "authorization"  # noqa: S105 - a name
 BEARER: Final = "Bearer "
 USER_HEADER: Final = "kvstore-user"
 """Trusted only from nodes. An empty value forwards the call of an anonymous caller."""
+TOKEN_ID_HEADER: Final = "kvstore-token-id"  # noqa: S105 - a name
+"""Names the token of a forwarded call, because the forwarding node may have missed its revocation.
+Nodes before 0.13.0 neither send nor read it."""
 RELOAD_INTERVAL_S: Final = 0.5
 """The shortest interval between routine checks of a token file for changes."""
 
@@ -52,6 +55,11 @@ class Login:
     def may_change(self) -> bool:
         """Whether the token comes from a file, and so may be replaced while the client runs."""
         return self._file is not None
+
+    @property
+    def token_id(self) -> str:
+        """The id of the token that this login sends; empty if it sends none."""
+        return token_id_in(dict(self._headers).get(TOKEN_HEADER, ""))
 
     def reload_after_refusal(self, refused: Headers) -> bool:
         """Rereads the token file, and returns whether the token now differs from that in the
@@ -101,15 +109,25 @@ def with_token(token: str | Path) -> Login:
     return Login(_token_headers(text), token)
 
 
-def forwarding_login(user: str) -> Login:
-    """Returns the login with which a node forwards the calls of `user` (empty: anonymous)."""
-    return Login(((USER_HEADER, user),))
+def forwarding_login(user: str, token_id: str = "") -> Login:
+    """Returns the login with which a node forwards the calls of `user` (empty: anonymous).
+
+    `token_id` names the user's token, and is empty if the user has presented a certificate.
+    """
+    token = ((TOKEN_ID_HEADER, token_id),) if token_id else ()
+    return Login(((USER_HEADER, user), *token))
 
 
 def parse_bearer_token(authorization: str) -> str:
     """Returns the token in a header value. The scheme is case-insensitive (RFC 9110, 11.1)."""
     has_scheme = authorization[: len(BEARER)].lower() == BEARER.lower()
     return authorization[len(BEARER) :] if has_scheme else authorization
+
+
+def token_id_in(authorization: str) -> str:
+    """Returns the id of the token in a header value, or "" if the token is malformed."""
+    token = hash_token(parse_bearer_token(authorization))
+    return "" if token is None else token.id
 
 
 def new_token() -> str:

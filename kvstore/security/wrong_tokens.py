@@ -10,8 +10,6 @@ from collections import OrderedDict
 from typing import Final
 
 DELAY_S_MIN: Final = 0.25
-"""The shortest delay, which is long enough for this node to learn of a token that was
-just created."""
 DELAY_S_MAX: Final = 5.0
 RESET_AFTER_S: Final = 60.0
 """The count resets after this long without an invalid token."""

@@ -37,6 +37,9 @@ class Cluster:
     def connect(self, _token: str | None) -> Cluster:
         return self
 
+    async def _needs_login(self) -> bool:
+        return False
+
     async def cluster_map(self, **_options: object) -> SimpleNamespace:
         if self.has_users and self.is_cut_off:
             await asyncio.sleep(5)

@@ -31,6 +31,9 @@ class OpenCluster:
         self.opened += 1
         return self
 
+    async def _needs_login(self) -> bool:
+        return False
+
     async def cluster_map(self) -> SimpleNamespace:
         settings = SimpleNamespace(key_bytes_max=1, value_bytes_max=1)
         return SimpleNamespace(cluster_id="a", partitions=[0], settings=settings)

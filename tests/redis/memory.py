@@ -17,6 +17,7 @@ from kvstore import (
     Unavailable,
     Unset,
 )
+from kvstore.client.rights import OwnRights
 from kvstore.codec.routing import partition_for
 
 VALUE_BYTES_MAX = 1 << 20
@@ -45,6 +46,18 @@ class MemoryClient:
 
     def _is_overloaded(self) -> bool:
         return False
+
+    def _assumed_rights(self) -> OwnRights:
+        return OwnRights()
+
+    async def _own_rights(self, _timeout_s: float | None = None) -> OwnRights:
+        return OwnRights()
+
+    async def _needs_login(self) -> bool:
+        return False
+
+    async def _require_deletable(self, _start: bytes, _end: bytes) -> None:
+        pass
 
     def recover(self, lost: Iterable[bytes] = ()) -> None:
         """Loses the keys `lost`, and makes the revisions jump."""

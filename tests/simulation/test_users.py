@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.security.access import Access
-from kvstore.security.login import TOKEN_HEADER, USER_HEADER
+from kvstore.security.login import TOKEN_HEADER, TOKEN_ID_HEADER, USER_HEADER
 from kvstore.service.auth.caller_context import CallerContext
 from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import Context
@@ -26,7 +26,7 @@ def a_connection_keeps_its_initial_permissions(patch: pytest.MonkeyPatch) -> Non
     look_up = AuthInterceptor._caller_context_of
 
     def caller_context_of(interceptor: AuthInterceptor, context: Context) -> CallerContext:
-        shown = context.headers.get(TOKEN_HEADER), context.headers.get(USER_HEADER)
+        shown = tuple(map(context.headers.get, (TOKEN_HEADER, USER_HEADER, TOKEN_ID_HEADER)))
         # The other users connect before they exist, and would only be refused for ever.
         remembered = context.caller_cache.get(shown) if shown[0] else None
         return remembered or look_up(interceptor, context)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from argparse import Namespace
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from kvstore.cli.options import Options, Output, write_rows
@@ -14,7 +15,7 @@ from kvstore.console.printing import (
     write_json,
     write_line,
 )
-from kvstore.errors import InvalidArgument
+from kvstore.errors import InvalidArgument, KVStoreError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -108,7 +109,8 @@ def add_token(parser: Parser) -> None:
       kvstore user token alice --revoke-others > new.token && mv new.token alice.token
       kvstore user token alice --revoke 0123456789abcdef
 
-    With --revoke, the exit code is 5 if there is nothing to revoke.
+    With --revoke, the exit code is 5 if there is nothing to revoke. If the outcome is unknown, the
+    exit code is 4, and the token is printed anyway: keep both tokens until you know which works.
 
     JSON: {"user", "token"}.
     """
@@ -123,6 +125,8 @@ def add_token(parser: Parser) -> None:
 
 
 def _token(options: Options, args: Namespace) -> None:
+    from kvstore.client.admin.access import TokenInDoubt  # noqa: PLC0415 - not for --help
+
     user, others = args.user, args.revoke_others
     if args.revoke is not None:
         if others:
@@ -131,6 +135,12 @@ def _token(options: Options, args: Namespace) -> None:
         return
     try:
         token = options.run(lambda client: users_of(client).new_token(user, revoke_others=others))
+    except TokenInDoubt as doubt:
+        token = doubt.token
+        if not _is_stored(options, token):
+            _write_token(options, user, token)
+            print_message("the new token may be valid: try it before you discard either one")
+            raise
     except KeyboardInterrupt:
         print_message(
             f"if {user} has a new token now, it was not delivered: kvstore user list shows its id"
@@ -138,15 +148,30 @@ def _token(options: Options, args: Namespace) -> None:
         raise
     try:
         with reporting_applied_write():
-            if options.output is Output.JSON:
-                write_json({"user": user, "token": token})
-            else:
-                write_line(token)
+            _write_token(options, user, token)
     except OutputLost as lost:
         token_id = token.split("_")[1]
         options.run(lambda client: users_of(client).revoke_token(user, token_id))
         print_message("the token could not be written, and was revoked")
         raise OutputLost(lost.cause) from lost
+
+
+def _write_token(options: Options, user: str, token: str) -> None:
+    if options.output is Output.JSON:
+        write_json({"user": user, "token": token})
+    else:
+        write_line(token)
+
+
+def _is_stored(options: Options, token: str) -> bool:
+    """Returns whether the cluster lists `token`. Logs in with it, since it may have replaced the
+    caller's own."""
+    with_token = replace(options, token=token, token_file=None, connection=None)
+    try:
+        users, _ = with_token.run(lambda client: users_of(client).list(omit_prefixes=True))
+    except KVStoreError:
+        return False
+    return any(token.split("_")[1] in each.token_ids for each in users)
 
 
 def _revoke_token(options: Options, user: str, given: str) -> None:

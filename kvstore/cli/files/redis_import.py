@@ -12,6 +12,7 @@ from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
+from kvstore.client.outcomes import after_earlier_steps
 from kvstore.codec.text import to_cell
 from kvstore.console.printing import counted, print_message, reporting_applied_write, write_line
 from kvstore.datatools.from_redis.address import RedisAddress
@@ -21,7 +22,7 @@ from kvstore.datatools.from_redis.journal import Journal
 from kvstore.datatools.from_redis.source import RedisSource
 from kvstore.datatools.from_redis.tally import Tally
 from kvstore.datatools.from_redis.target import GatewayTarget
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, PermissionDenied, Unauthenticated
 from kvstore.redis.core.layout import DATABASES
 
 _STEPS_PER_KEY: Final = 1000
@@ -41,11 +42,13 @@ def import_redis(options: Options, address: RedisAddress, prefix: bytes, mode: M
         raise ConfigurationError(
             f"a large collection could not be sorted: {problem}; set TMPDIR to a place with room"
         ) from problem
-    except (KVStoreError, KeyboardInterrupt, SystemExit):
+    except (KVStoreError, KeyboardInterrupt, SystemExit) as problem:
         if tally.copied:
             print_message(
                 f"{counted(tally.copied, 'keys')} had been copied; the same command resumes"
             )
+            if isinstance(problem, PermissionDenied | Unauthenticated):
+                raise after_earlier_steps(problem, "the import is incomplete") from problem
         raise
     counts = {"equal": tally.unchanged, "different": tally.listed}
     if not verify:

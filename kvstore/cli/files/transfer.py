@@ -16,7 +16,7 @@ from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.progress import progress
 from kvstore.console.printing import counted, print_message, reporting_applied_write
-from kvstore.errors import ConfigurationError, KVStoreError
+from kvstore.errors import ConfigurationError, KVStoreError, PermissionDenied, Unauthenticated
 
 if TYPE_CHECKING:
     from kvstore.datatools.files.row_layout import FileLayout
@@ -202,6 +202,7 @@ def _import_redis(options: Options, args: Namespace) -> int:
 
 
 def _import_file(options: Options, args: Namespace) -> None:
+    from kvstore.client.outcomes import after_earlier_steps  # noqa: PLC0415
     from kvstore.datatools.files.importer import (  # noqa: PLC0415 - not for --help
         Importer,
         describe_speed,
@@ -228,11 +229,13 @@ def _import_file(options: Options, args: Namespace) -> None:
             importer = Importer(rows, lambda done: advance(file.position_bytes, done), origin)
             try:
                 options.run_transfer(importer.run)
-            except (KVStoreError, OSError, KeyboardInterrupt):
+            except (KVStoreError, OSError, KeyboardInterrupt) as problem:
                 if importer.done:
                     print_message(
                         f"{counted(importer.done, 'records')} had been put when the import ended"
                     )
+                    if isinstance(problem, PermissionDenied | Unauthenticated):
+                        raise after_earlier_steps(problem, "the import is incomplete") from problem
                 raise
     took, seconds = describe_speed(importer.done, time.monotonic() - started_s)
     line = f"imported {counted(importer.done, 'records')} {took}"

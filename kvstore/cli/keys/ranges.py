@@ -31,7 +31,7 @@ from kvstore.console.printing import (
     write,
     write_table,
 )
-from kvstore.errors import ConfigurationError, InvalidArgument, KVStoreError
+from kvstore.errors import ConfigurationError, KVStoreError, Outcome
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
@@ -315,7 +315,8 @@ def add_delete_range(parser: Parser) -> None:
 
     Needs --prefix, --start, --end or --all. Without --prefix it asks first, unless --yes is given.
     It deletes page by page, in order, and is not atomic: if it fails, the keys deleted so far stay
-    deleted, and you can run it again. It may delete or leave a key that is put meanwhile.
+    deleted, the exit code is 4, and you can run it again. If you may not delete every key, it
+    deletes none. It may delete or leave a key that is put meanwhile.
 
     examples:
       kvstore delete-range --prefix session/2025-
@@ -348,8 +349,7 @@ def _delete_range(options: Options, args: Namespace) -> int:
         try:
             deleted = options.run(lambda client: client.delete_range(**span, progress=on_progress))
         except (KVStoreError, KeyboardInterrupt) as problem:
-            # An invalid request has deleted nothing.
-            if deleted_so_far or not isinstance(problem, ConfigurationError | InvalidArgument):
+            if not isinstance(problem, KVStoreError) or problem.outcome is Outcome.UNKNOWN:
                 print_message(
                     f"at least {counted(deleted_so_far, 'keys')} had been deleted when it ended"
                 )

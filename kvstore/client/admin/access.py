@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,10 +13,18 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from google.protobuf.message import Message
 
 from kvstore.client.admin.leaders import AdminCall
+from kvstore.client.outcomes import after_earlier_steps
+from kvstore.client.rights import fetch_rights
 from kvstore.client.transport.channel import STATUS
 from kvstore.client.transport.connection import NodeConnection
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.errors import InvalidArgument, InvariantViolation
+from kvstore.errors import (
+    InvalidArgument,
+    InvariantViolation,
+    KVStoreError,
+    OutcomeUnknown,
+    PermissionDenied,
+)
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
@@ -29,6 +38,8 @@ GET_ACCESS: Final = Method(pb.GetAccessRequest, pb.GetAccessResponse)
 CHANGE_ACCESS: Final = Method(pb.ChangeAccessRequest, pb.ChangeAccessResponse)
 _STATUS_TIMEOUT_S: Final = 0.5
 _POLL_S: Final = 0.05
+_PROPAGATION_S: Final = 1.0
+"""The time within which a change takes effect (docs/operate/security.md)."""
 _PROPAGATION_S_MAX: Final = 2.0
 """How long to wait for a change of users or roles to reach all nodes.
 
@@ -44,7 +55,19 @@ class AccessCall(AdminCall):
 
     async def run(self, method: Method[Q, R], request: Q) -> R:
         """Returns the response. Raises InvalidArgument if the cluster rejects the request."""
-        return await self._retry_until_response(partial(self._call_any_node, method, request))
+        try:
+            return await self._retry_until_response(partial(self._call_any_node, method, request))
+        except OutcomeUnknown as doubt:
+            if isinstance(request, pb.GetAccessRequest) and doubt.__cause__ is not None:
+                raise doubt.__cause__ from None  # a read has changed nothing
+            raise
+
+
+class TokenInDoubt(OutcomeUnknown):
+    """The cluster may or may not have stored a new token, and revoked the others."""
+
+    token = ""
+    """The new token, which may be the only valid one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +114,9 @@ class UserManager:
 
     async def export(self) -> Access:
         """Returns all users and roles with the hashes of their tokens. Needs feature level 2."""
+        if not (await fetch_rights(self._core, self._timeout_s)).is_admin:
+            # Backups and mirrors take the users only if they may, which is no forbidden attempt.
+            raise PermissionDenied("only an admin may read the users and roles")
         response = await self._call(GET_ACCESS, pb.GetAccessRequest(with_token_hashes=True))
         return Access(response.epoch, map(_role_of, response.roles), map(_user_of, response.users))
 
@@ -103,13 +129,22 @@ class UserManager:
         repeated. Needs feature level 2.
         """
         first = present = await self.export()
-        while (epoch := await self._add_missing(saved, present)) is None:
-            present = await self.export()
+        added = deque[pb.ChangeAccessRequest]()
+        try:
+            while (epoch := await self._add_missing(saved, present, added)) is None:
+                present = await self.export()
+        except KVStoreError as problem:
+            if not added:
+                raise
+            done = f"users and roles that were added before that: {len(added)}"
+            raise after_earlier_steps(problem, done) from problem
         await self._wait_until_propagated(epoch)
         return first
 
-    async def _add_missing(self, saved: Access, present: Access) -> int | None:
-        """Adds the users and roles of `saved` that `present` lacks.
+    async def _add_missing(
+        self, saved: Access, present: Access, added: deque[pb.ChangeAccessRequest]
+    ) -> int | None:
+        """Adds the users and roles of `saved` that `present` lacks, and records them in `added`.
 
         Returns the version (epoch) of the users and roles after the last addition, or None if a
         concurrent change interfered.
@@ -130,6 +165,7 @@ class UserManager:
             if response.is_outdated:
                 return None
             epoch = response.epoch
+            added.append(request)
         return epoch
 
     async def add(self, user: str) -> None:
@@ -154,7 +190,10 @@ class UserManager:
             raise InvalidArgument(f"nothing was revoked: {user} has no role {role!r}")
 
     async def new_token(self, user: str, *, revoke_others: bool = False) -> str:
-        """Creates and returns a token. The cluster gets only its hash, so save the token now."""
+        """Creates and returns a token. The cluster gets only its hash, so save the token now.
+
+        Raises TokenInDoubt, which has the token, if the outcome is unknown.
+        """
         token = self._make_token()
         hashed = hash_token(token)
         if hashed is None:
@@ -162,7 +201,12 @@ class UserManager:
         message = pb.UserToken(
             user=user, token_id=hashed.id, token_hash=hashed.hash, revoke_others=revoke_others
         )
-        await self._change(pb.ChangeAccessRequest(add_token=message))
+        try:
+            await self._change(pb.ChangeAccessRequest(add_token=message))
+        except OutcomeUnknown as problem:
+            doubt = TokenInDoubt(str(problem))
+            doubt.token = token
+            raise doubt from problem
         return token
 
     async def revoke_token(self, user: str, token_id: str = "") -> None:
@@ -191,7 +235,10 @@ class UserManager:
             response = await self._call(CHANGE_ACCESS, request)
             if not response.is_outdated:
                 break  # otherwise a concurrent change came first
-        await self._wait_until_propagated(response.epoch)
+        if _revokes(request, before, self._core.login.token_id):
+            await asyncio.sleep(_PROPAGATION_S)  # the nodes would log each question as an attack
+        else:
+            await self._wait_until_propagated(response.epoch)
         return before
 
     async def _wait_until_propagated(self, epoch: int) -> None:
@@ -245,6 +292,17 @@ def _role_message(role: Role) -> pb.Role:
 
 def _role_of(role: pb.Role) -> Role:
     return Role(role.name, tuple(role.read_prefixes), tuple(role.write_prefixes), role.is_admin)
+
+
+def _revokes(request: pb.ChangeAccessRequest, before: pb.GetAccessResponse, token_id: str) -> bool:
+    """Returns whether `request` revokes the token with this id."""
+    owner = next((each.name for each in before.users if token_id in each.token_ids), None)
+    new, gone = request.add_token, request.revoke_token
+    return (
+        request.remove_user == owner
+        or (new.user == owner and new.revoke_others)
+        or (gone.user == owner and gone.token_id in ("", token_id))
+    )
 
 
 def _user_in(access: pb.GetAccessResponse, name: str) -> pb.User:

@@ -17,7 +17,13 @@ from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classif
 from kvstore.cluster.ids import NodeId, PartitionId
 from kvstore.cluster.levels import SLOW_LINKS
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
-from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
+from kvstore.errors import (
+    InvalidArgument,
+    OutcomeUnknown,
+    PermissionDenied,
+    Unauthenticated,
+    Unavailable,
+)
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.http2.connecting import any_succeeds
 from kvstore.net.methods import Method
@@ -70,13 +76,26 @@ class AdminCall:
         self._problems: dict[str, None] = {}
         """The distinct failure reasons of the last attempt."""
         self._may_have_applied = False
+        self._in_flight = 0
 
     async def _retry_until_response(self, send: Callable[[ClusterMap], Awaitable[T | None]]) -> T:
         """Calls `send` with the newest cluster map until it returns a response instead of None.
 
         At the deadline, raises OutcomeUnknown if the change may have been applied, or else
-        Unavailable.
+        Unavailable. Once the change may have been applied, a refusal becomes OutcomeUnknown too,
+        because the change itself may have revoked the caller's rights.
         """
+        try:
+            return await self._retry_until_deadline(send)
+        except (Unauthenticated, PermissionDenied, Unavailable) as problem:
+            if not self._may_have_applied:
+                raise
+            raise OutcomeUnknown(
+                f"an attempt got no result, and the next failed with {type(problem).__name__}."
+                " The change may have taken effect"
+            ) from problem
+
+    async def _retry_until_deadline(self, send: Callable[[ClusterMap], Awaitable[T | None]]) -> T:
         while True:
             self._problems.clear()
             response = await send(await self._newest_map())
@@ -106,7 +125,15 @@ class AdminCall:
             request.cluster_id = cluster_map.cluster_id
 
         async def attempt(node: NodeInfo) -> bool:
-            response = await self._call_node(node, method, request, self._left_s())
+            self._in_flight += 1
+            try:
+                response = await self._call_node(node, method, request, self._left_s())
+            except (Unauthenticated, PermissionDenied):
+                if self._in_flight == 1:
+                    raise
+                return False  # another attempt may have revoked the caller's rights, and succeed
+            finally:
+                self._in_flight -= 1
             if response is not None:
                 responses.append(response)
             return response is not None

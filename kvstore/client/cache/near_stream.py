@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.client.cache.near_prefixes import PrefixSet
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.rights import OwnRights, fetch_rights
 from kvstore.client.transport.retry import backoff_s
 from kvstore.client.watch.feed import Feed, FeedSubscription
 from kvstore.client.watch.feeds import feeds_of
@@ -212,15 +213,18 @@ class InvalidationStream:
     async def _add_unwatched(self, poller: EventPoller) -> None:
         """Extends the prefixes to the unwatched keys. The caller must resubscribe at once."""
         keys, self._unwatched = self._unwatched, {}
-        if self._was_denied:
-            may_read = partial(self._may_read, poller)
+        rights = await fetch_rights(self._core)
+        if self._was_denied or not rights.reads.has_all_keys:
+            may_read = partial(self._may_read, poller, rights)
             self._prefixes = await self._prefixes.with_readable(keys, may_read)
         else:
             for key in keys:
                 self._prefixes.add(key)
 
-    async def _may_read(self, poller: EventPoller, prefix: bytes) -> bool:
-        """Polls `prefix` once in one partition. Returns False if the node refuses that."""
+    async def _may_read(self, poller: EventPoller, rights: OwnRights, prefix: bytes) -> bool:
+        """Returns whether the user may watch `prefix`. Polls it once if the rights are unknown."""
+        if rights.is_known:
+            return rights.may_read_all(prefix)
         partition = self.partitions[0]
         positions = {partition.number: partition.revision}
         try:

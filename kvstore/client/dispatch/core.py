@@ -165,6 +165,13 @@ class ClientCore:
 
         `timeout_s` covers the whole call; None means the client's default.
         """
+        dispatcher = self.own_dispatcher()
+        deadline_s = dispatcher.loop.time() + self.checked_timeout_s(timeout_s)
+        await dispatcher.start(deadline_s)
+        return dispatcher, deadline_s
+
+    def own_dispatcher(self) -> Dispatcher:
+        """Returns the dispatcher, which it creates if necessary, without waiting for a map."""
         if self._is_closed:
             raise ClientClosed("the client is closed; nothing was done")
         if self._is_inherited:
@@ -173,7 +180,6 @@ class ClientCore:
                 "the parent's; make one in the child, or use Client, which works in both"
             )
         loop = running_loop()
-        deadline_s = loop.time() + self.checked_timeout_s(timeout_s)
         if self.dispatcher is None:
             self.dispatcher = self.make_dispatcher(
                 random=self.random,
@@ -184,8 +190,7 @@ class ClientCore:
             self.dispatcher.sent_write = self.sent_write
         _check_loop(self.dispatcher, loop)
         self._thread = get_ident()
-        await self.dispatcher.start(deadline_s)
-        return self.dispatcher, deadline_s
+        return self.dispatcher
 
     async def begin_with_fresh_map(self, timeout_s: float | None) -> DispatcherAndDeadline:
         """Connects if needed, refreshes the cluster map; returns the dispatcher and deadline."""

@@ -5,16 +5,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, Self
 
 from kvstore.client.dispatch.levels import fresh_limits
 from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
+from kvstore.client.rights import fetch_rights
 from kvstore.client.transport.fork import register_fork_handler
 from kvstore.client.usage import HeldKey
 from kvstore.client.values import V
 from kvstore.client.waits import WaitEnded, Waits
-from kvstore.errors import ClientClosed, ConditionFailed, InvalidArgument, KVStoreError, Outcome
+from kvstore.errors import (
+    ClientClosed,
+    ConditionFailed,
+    InvalidArgument,
+    KVStoreError,
+    Outcome,
+    PermissionDenied,
+)
 from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes
 
 if TYPE_CHECKING:
@@ -30,7 +37,7 @@ class Registration(Generic[V]):
     Entering the block writes the key, or raises the error of that write. From then on, the client
     renews the key, and writes it again if it has expired or was deleted. Failures are logged to
     the logger "kvstore.client", and retried. Leaving the block, or closing the client, deletes the
-    key.
+    key. The user must be allowed to read and to write the key.
 
     If another program stores a different value under the key, that value is left alone, a warning
     is logged, and the registration returns once the key is gone.
@@ -72,10 +79,9 @@ class Registration(Generic[V]):
         if self._is_entered:
             raise RuntimeError(f"the registration of {self.key!r} is already active")
         self._is_entered, self._entering = True, Waits()
-        put = partial(self._client.put, ttl=self._ttl_s, timeout_s=self._timeout_s)
         try:
             with suppress(WaitEnded):
-                await self._entering.run(partial(put, self.key, self._values[-1]))
+                await self._entering.run(self._write_first)
         except BaseException as problem:
             if isinstance(problem, KVStoreError) and problem.outcome is Outcome.DEFINITE:
                 self._is_entered = False
@@ -87,6 +93,21 @@ class Registration(Generic[V]):
         self._client._core.shared(Renewals).endings[self._end] = None
         self._client._core.keys_in_use.held[self._client._prefix + self.key] = self._held
         return self
+
+    async def _write_first(self) -> None:
+        """Writes the key. Raises PermissionDenied first if its renewals would be refused."""
+        client, timeout_s = self._client, self._timeout_s
+        if not (await fetch_rights(client._core, timeout_s)).may_read(client._prefix + self.key):
+            try:
+                await client._renew(
+                    self.key, self._ttl_s, if_value=self._values[-1], timeout_s=timeout_s
+                )
+            except ConditionFailed:
+                pass  # the right has just been granted
+            except PermissionDenied as refusal:
+                advice = "a registration compares its value, so it needs --read and --write"
+                raise PermissionDenied(f"{refusal}; {advice}") from None
+        await client.put(self.key, self._values[-1], ttl=self._ttl_s, timeout_s=timeout_s)
 
     async def __aexit__(self, *_error: object) -> None:
         await self._end()

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, Final, TypeVar
@@ -22,6 +22,8 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.many import encoded_delete, submit_each
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.lock_records import without_locks
+from kvstore.client.outcomes import after_earlier_steps
+from kvstore.client.rights import fetch_rights
 from kvstore.client.scan.merged import request_merged
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan, next_entries, only_key
@@ -29,7 +31,7 @@ from kvstore.client.scan.scan_part import LivePageSource, PageSource, discard
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.change import Fence
 from kvstore.codec.scan import Page, Scan
-from kvstore.errors import OutcomeUnknown
+from kvstore.errors import KVStoreError, Outcome
 from kvstore.operations.operation import revision_of_write
 
 T = TypeVar("T")
@@ -142,22 +144,58 @@ async def delete_keys(
 ) -> int:
     """Deletes the keys in `key_range`, and returns the count. `timeout_s` applies to each page.
 
-    Raises the error of a failed delete. The pages already reported to `progress` stay deleted.
+    Raises PermissionDenied before it deletes anything if the user may not delete every key. After
+    a later error, the keys that were deleted stay deleted, and the error gives their number.
     The locks that the client holds stay too, with their queues.
     """
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
     delete, deleted = encoded_delete(fence, dispatcher.routing.limits), 0
+    # A forbidden key goes first, so that its leader refuses it, and logs that.
+    forbidden = await find_forbidden_key(core, key_range, effective_timeout_s)
+    try:
+        async with aclosing(_pages(core, key_range, effective_timeout_s, forbidden)) as pages:
+            async for page in pages:
+                count, problem = await _delete_page(
+                    dispatcher, page, delete, receipts, effective_timeout_s
+                )
+                deleted += count
+                if problem is not None:
+                    raise problem
+                progress(deleted)
+    except KVStoreError as problem:
+        if not deleted:
+            raise
+        done = f"keys that were deleted before that: {deleted}"
+        raise after_earlier_steps(problem, done) from problem
+    return deleted
+
+
+async def find_forbidden_key(
+    core: ClientCore, key_range: ScanRange, timeout_s: float | None
+) -> bytes | None:
+    """Returns a key in `key_range` that the user may not delete, if there is one. Raises
+    PermissionDenied if the user may not read the range."""
+    rights, start, end = await fetch_rights(core, timeout_s), key_range.start, key_range.end
+    if not (rights.reads.has_range(start, end) and rights.writes.has_range(start, end)):
+        async with aclosing(_pages(core, key_range, core.checked_timeout_s(timeout_s))) as pages:
+            async for page in pages:
+                if missing := rights.writes.missing(page):
+                    return page[missing[0]]
+    return None
+
+
+async def _pages(
+    core: ClientCore, key_range: ScanRange, timeout_s: float, first: bytes | None = None
+) -> AsyncGenerator[Sequence[bytes], None]:
+    """Yields the key `first` alone, if given, and then the keys of the range without own locks."""
+    if first is not None:
+        yield [first]
     request = key_range, key_range.cursor()
-    scan = begin_scan(
-        core, b"", only_key, request, timeout_s=effective_timeout_s, needs_ticket=True
-    )
+    scan = begin_scan(core, b"", only_key, request, timeout_s=timeout_s, needs_ticket=True)
     async with aclosing(scan) as keys:
         while page := await next_entries(keys, DELETED_KEYS_MAX):
-            page = without_locks(page, core.keys_in_use.locks())
-            deleted += await _delete_page(dispatcher, page, delete, receipts, effective_timeout_s)
-            progress(deleted)
-    return deleted
+            yield without_locks(page, core.keys_in_use.locks())
 
 
 async def _delete_page(
@@ -166,8 +204,8 @@ async def _delete_page(
     delete: tuple[int, bytes],
     receipts: list[Receipt] | None,
     timeout_s: float,
-) -> int:
-    """Deletes the keys of `page`, and returns how many existed.
+) -> tuple[int, KVStoreError | None]:
+    """Deletes the keys of `page`. Returns how many it has deleted, and the error of the others.
 
     `delete` is the kind and the argument of the operation.
     """
@@ -181,6 +219,13 @@ async def _delete_page(
         return write
 
     outcomes = await submit_each(dict.fromkeys(page, argument), submit)
-    if errors := [each for each in outcomes.values() if isinstance(each, BaseException)]:
-        raise next((each for each in errors if isinstance(each, OutcomeUnknown)), errors[0])
-    return sum([revision_of_write(key, outcome) != 0 for key, outcome in outcomes.items()])
+    count, errors = 0, list[KVStoreError]()
+    for key, outcome in outcomes.items():
+        if isinstance(outcome, KVStoreError):
+            errors.append(outcome)
+            continue
+        try:
+            count += revision_of_write(key, outcome) != 0
+        except KVStoreError as rejection:
+            errors.append(rejection)
+    return count, max(errors, key=lambda each: each.outcome is Outcome.UNKNOWN, default=None)

@@ -8,7 +8,10 @@ from typing import TYPE_CHECKING, Literal, Self, TypeVar, overload
 
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt
 from kvstore.client.lock.lock import LOCK_TTL_S
-from kvstore.client.scan.range_ops import CountProgress, DeleteProgress
+from kvstore.client.scan.range_ops import (
+    CountProgress,
+    DeleteProgress,
+)
 from kvstore.client.sync.background import collected
 from kvstore.client.sync.coordination import SyncCampaign, SyncRegistration
 from kvstore.client.sync.live import SyncLive
@@ -952,10 +955,11 @@ class Client(ThreadedClient[V]):
 
         At least one of `prefix`, `start` and `end` is required; `start=b""` deletes all keys. The
         locks that this client holds stay. The deletion is not atomic: it proceeds page by page in
-        key order, and calls `progress` with the running count after each page. After a failure, the
-        keys deleted so far stay deleted, and you can repeat the call. A key that is written
-        concurrently may or may not be deleted. `timeout_s` applies to each page. `fence` and
-        `receipts` work as in `put_many`.
+        key order, and calls `progress` with the running count after each page. If the user may not
+        delete every key, it deletes none. After a later failure, the keys deleted so far stay
+        deleted: the error then gives their number, and its `outcome` is UNKNOWN. You can repeat the
+        call. A key that is written concurrently may or may not be deleted. `timeout_s` applies to
+        each page. `fence` and `receipts` work as in `put_many`.
         """
         self._usage.deleted_range(prefix, start, end)
         return self._background.run(

@@ -18,6 +18,7 @@ from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.client.dispatch.many import submit_each
 from kvstore.client.dispatch.read_sections import FreshnessBound, ProvisionalReads, TtlReads
 from kvstore.client.dispatch.sections import Section
+from kvstore.client.rights import may_read
 from kvstore.client.txn.parts import TxnPart, TxnParts, check_limits
 from kvstore.client.txn.provisional import ProvisionalRevisions
 from kvstore.client.txn.rejections import explain_rejection
@@ -136,8 +137,9 @@ async def _confirm_rejection(
             raise changed_key_error(changed[len(prefix) :])
         return
     await run.wait_until_resolved()
-    if not isinstance(problem, Fenced):  # an outdated fencing token stays outdated
-        with suppress(PermissionDenied):  # the user may only write the key
+    # An outdated fencing token stays outdated. The user may be allowed only to write the key.
+    if not isinstance(problem, Fenced) and await may_read(core, key):
+        with suppress(PermissionDenied):
             record = await read_record(dispatcher, key, deadline_s)
             causes, problem = explain_rejection(parts[partition], key, record, len(prefix))
             checks.setdefault(partition, TxnPart()).comparisons.extend(causes)

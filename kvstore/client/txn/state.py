@@ -18,6 +18,7 @@ from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.levels import fresh_limits, require_support, require_versioned_rules
 from kvstore.client.interrupts import is_interrupt
 from kvstore.client.lock_records import is_lock_record, without_locks
+from kvstore.client.rights import may_read
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.txn.calling_thread import NO_THREAD
 from kvstore.client.txn.compare import (
@@ -471,7 +472,7 @@ class TxnState:
             return
         has_revisions = not (self._ranges or self._conditions or None in self._read_set.values())
         # Unchanged revisions held throughout, and an outdated fencing token stays outdated.
-        if not (has_revisions or isinstance(problem, Fenced)):
+        if not (has_revisions or isinstance(problem, Fenced)) and await may_read(self._core, key):
             dispatcher, deadline_s = self._context
             with suppress(PermissionDenied):  # the user may only write the key
                 record = await read_record(dispatcher, key, deadline_s)

@@ -16,12 +16,14 @@ from asyncio import Future, Task, TimerHandle
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from random import Random
 from typing import Any, Final
 
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.rights import fetch_rights
 from kvstore.client.watch.poll import EventPoller, LongPoll, history_gone_error
 from kvstore.client.watch.subscribers import (
+    RANGES_MAX,
     Deliver,
     FeedSubscriber,
     FeedSubscribers,
@@ -128,12 +130,14 @@ class Feed:
     """
 
     def __init__(
-        self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool
+        self, dispatcher: Dispatcher, core: ClientCore, *, keys_only: bool, previous: bool
     ) -> None:
         self.subscribers = FeedSubscribers(keys_only=keys_only)
         self._dispatcher = dispatcher
+        self._core = core
+        self._may_read_gaps: bool | None = None
         self._loop = dispatcher.loop
-        self._poller = EventPoller(dispatcher, random, keys_only=keys_only, previous=previous)
+        self._poller = EventPoller(dispatcher, core.random, keys_only=keys_only, previous=previous)
         self.idle_timeouts = self._poller.idle_timeouts
         self.sources = self._poller.sources
         self._throttle = self._poller.throttle
@@ -326,6 +330,7 @@ class Feed:
             is_early = long_poll.unanswered_s(began_s) < self._throttle.suggested_s
             long_poll.is_throttled = is_early and not self.subscribers.want_progress
             try:
+                await self._check_gaps(ranges)
                 responses = await self._poller.poll(
                     replica, positions, ranges, WAIT_MS, is_throttled=long_poll.is_throttled
                 )
@@ -355,6 +360,15 @@ class Feed:
             if any(response.records for response in responses):
                 # Yield to other tasks, even if the interval has already passed.
                 await asyncio.sleep(max(0.0, began_s + INTERVAL_S - self._loop.time()))
+
+    async def _check_gaps(self, ranges: Sequence[KeyRange]) -> None:
+        """Raises PermissionDenied if `ranges` may have been merged across keys that the user may
+        not read. A node would refuse that poll too, and log it as the user's attempt."""
+        if len(ranges) == RANGES_MAX == self.subscribers.ranges_max:
+            if self._may_read_gaps is None:
+                self._may_read_gaps = (await fetch_rights(self._core)).reads.has_all_keys
+            if not self._may_read_gaps and self.subscribers.ranges_max == RANGES_MAX:
+                raise PermissionDenied("the user may not read the keys between the watched ones")
 
     def _leads_all(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
         """Returns whether `replica` is still the presumed leader of all `partitions`."""
@@ -412,6 +426,7 @@ class Feed:
         subscriber = subscription.subscriber
         positions = {partition: subscriber.seen[partition] for partition in partitions}
         try:
+            await self._check_gaps(subscriber.polled_ranges)
             responses = await self._poller.poll(replica, positions, subscriber.polled_ranges, 0)
         except KVStoreError as problem:
             is_denied = isinstance(problem, PermissionDenied)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from asyncio import Future
 from collections.abc import Iterable
-from random import Random
 from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
@@ -25,8 +24,8 @@ _DEADLINE_TOLERANCE_S: Final = 0.05
 class ClientFeeds:
     """A client's shared change streams (feeds), created on demand. `feeds_of` returns them."""
 
-    def __init__(self, dispatcher: Dispatcher, random: Random) -> None:
-        self._random = random
+    def __init__(self, dispatcher: Dispatcher, core: ClientCore) -> None:
+        self._core = core
         self._dispatcher = dispatcher
         self._feeds: dict[tuple[bool, bool], Feed] = {}
         self._requests: dict[int, tuple[float, Future[Any], list[Receipt]]] = {}
@@ -44,7 +43,7 @@ class ClientFeeds:
         kind = (keys_only, previous)
         if kind not in self._feeds:
             self._feeds[kind] = Feed(
-                self._dispatcher, self._random, keys_only=keys_only, previous=previous
+                self._dispatcher, self._core, keys_only=keys_only, previous=previous
             )
         return self._feeds[kind]
 
@@ -97,4 +96,4 @@ def _ignore_result(future: Future[Any]) -> None:
 
 def feeds_of(core: ClientCore, dispatcher: Dispatcher) -> ClientFeeds:
     """Returns the shared change streams (feeds) of a client, creating them on first use."""
-    return core.shared(ClientFeeds, dispatcher, core.random)
+    return core.shared(ClientFeeds, dispatcher, core)

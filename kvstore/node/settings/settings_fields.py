@@ -300,7 +300,8 @@ class SettingsFields(BaseModel):
         "collector.",
     )
     log_level: Literal["debug", "info", "warning", "error"] = Field(
-        "info", description="Lowest severity to log, on standard error."
+        "info",
+        description="Lowest severity to log, on standard error. The audit log is always written.",
     )
     log_json: bool = Field(False, description="Log one JSON object per line.")
     clock_file: Path | None = Field(

@@ -33,7 +33,7 @@ from kvstore.proof.simulation.runtime.rpc import SimulatedServer
 from kvstore.proof.simulation.runtime.slow_reads import ColdEngine, ReadWorker
 from kvstore.proof.simulation.runtime.workers import FlushWorker, LogWorker
 from kvstore.replica.host import Host
-from kvstore.security.login import forwarding_login
+from kvstore.security.login import Login
 from kvstore.storage.engine.engine import Engine
 from kvstore.system.environment import GroupMessage
 
@@ -95,9 +95,9 @@ class NodeEnvironment:
             cpu_s=machine.cpu.used_s,
         )
 
-    def _channel_opener_for(self, user: str) -> OpenChannel:
-        """Returns a function that opens channels for calls forwarded on behalf of `user`."""
-        return partial(self._machine.open_channel, self._cluster, login=forwarding_login(user))
+    def _channel_opener_for(self, login: Login) -> OpenChannel:
+        """Returns a function that opens channels for calls that are forwarded with `login`."""
+        return partial(self._machine.open_channel, self._cluster, login=login)
 
     def _bind(self, loop: ProcessLoop, _listen: str) -> SimulatedServer:
         machine = self._machine

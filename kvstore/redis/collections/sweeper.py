@@ -65,7 +65,9 @@ async def sweep_forever(store: UserStore) -> None:
     for number in itertools.count():
         pause_s, visits_all = 0.0, number % ROUNDS_PER_VISIT == 0
         for database in (store.key(each, b"") for each in range(DATABASES)):
-            plan = plans[database]
+            plan, rights = plans[database], store.rights
+            if not (rights.may_read_all(database) and rights.may_write_all(database)):
+                continue
             if plan.is_being_swept or not (
                 visits_all or (plan.is_due() and database not in refused)
             ):
@@ -404,9 +406,12 @@ class _DatabaseSweep:
     async def _readable_state_keys(self) -> list[bytes]:
         """Returns the keys that would hold a mirror's state. Raises _MirrorTarget if one does."""
         if self._state_keys is None:
+            rights = await self._kv._own_rights()
             self._state_keys = []
             for length in range(len(self._database) + 1):
                 key = self._database[:length] + MIRROR_STATE_NAME
+                if not rights.may_read(key):
+                    continue
                 with suppress(PermissionDenied):
                     if await self._kv.get(key) is not None:
                         raise _MirrorTarget(key)

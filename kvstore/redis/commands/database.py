@@ -9,12 +9,14 @@ import random
 from contextlib import aclosing
 from typing import Final
 
+from kvstore import KVStoreError, Outcome
 from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.cursors import parse_cursor
 from kvstore.redis.core.glob import compile_glob, literal_prefix
 from kvstore.redis.core.layout import DATABASES, unpack_value
 from kvstore.redis.core.numbers import parse_database, parse_int
-from kvstore.redis.core.replies import OK, LimitExceeded, Reply, syntax_error
+from kvstore.redis.core.replies import OK, LimitExceeded, RedisError, Reply, syntax_error
+from kvstore.redis.core.store import UserStore
 from kvstore.redis.core.transaction import RedisTransaction
 
 group: Final = CommandGroup[RedisTransaction]("database")
@@ -140,21 +142,35 @@ async def _dbsize(txn: RedisTransaction, _arguments: list[bytes]) -> Reply:
 async def _flush(txn: RedisTransaction, databases: range, arguments: list[bytes]) -> Reply:
     if b" ".join(arguments).upper() not in (b"", b"SYNC", b"ASYNC") or b"" in arguments:
         raise syntax_error()
+    if txn.may_block:  # outside MULTI and scripts, the flush need not be a transaction
+        return await _flush_in_steps(txn.store, databases)
     for database in databases:
-        if txn.may_block:  # outside MULTI and scripts, the flush need not be a transaction
-            start, end = txn.store.layout.key_range(database)
-            await txn.store.client.delete_range(start=start, end=end)
-            txn.store.recent.clear()
-            txn.store.sweep_plans[start].needs_full_walk = True
-        else:
-            view = txn.in_database(database)
-            for name in await _matching_keys(view, b"*"):
-                view.delete(name)
+        view = txn.in_database(database)
+        for name in await _matching_keys(view, b"*"):
+            view.delete(name)
+    return OK
+
+
+async def _flush_in_steps(store: UserStore, databases: range) -> Reply:
+    """Deletes nothing unless the user may delete everything. A later error says what was done."""
+    ranges, deleted = [store.layout.key_range(each) for each in databases], 0
+    for each in ranges if len(ranges) > 1 else ():
+        await store.client._require_deletable(*each)
+    for start, end in ranges:
+        try:
+            deleted += await store.client.delete_range(start=start, end=end)
+        except KVStoreError as problem:
+            if not deleted and problem.outcome is Outcome.DEFINITE:
+                raise
+            return RedisError(f"UNKNOWN some keys may have been deleted, but not all: {problem}")
+        finally:
+            store.recent.clear()
+            store.sweep_plans[start].needs_full_walk = True
     return OK
 
 
 _FLUSHES: Final = (
-    "Deletes page by page; after an error, some keys may be gone. In MULTI or a script it is "
+    "Deletes page by page; after UNKNOWN, some keys may be gone. In MULTI or a script it is "
     "atomic for the keys that it finds, and subject to the limits of a transaction."
 )
 

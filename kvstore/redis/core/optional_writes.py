@@ -7,6 +7,7 @@ write, or the cluster is read-only or short of space.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -19,8 +20,9 @@ _PENDING_MAX: Final = 256
 class OptionalWrites:
     """One user's writes that may fail."""
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(self, client: AsyncClient, may_write: Callable[[bytes], bool]) -> None:
         self._client = client
+        self._may_write = may_write
         self._pending: set[asyncio.Task[bool]] = set()
         self._overdue: set[asyncio.Task[bool]] = set()
 
@@ -31,7 +33,7 @@ class OptionalWrites:
 
         Does not wait while an earlier put is overdue. `conditions` are those of the client's `put`.
         """
-        if len(self._pending) >= _PENDING_MAX and self._overdue:
+        if not self._may_write(key) or (len(self._pending) >= _PENDING_MAX and self._overdue):
             return False
         task = asyncio.create_task(self._put(key, value, ttl_s, conditions))
         self._pending.add(task)

@@ -46,7 +46,10 @@ class UserStore:
         """Returns how many of this gateway's subscriptions match a channel."""
         self.number = next(_NUMBERS)
         """Identifies the user in caches that all users share."""
-        self.optional_writes = OptionalWrites(client)
+        self.rights = client._assumed_rights()
+        """What the user may do, as of the last poll of the settings. The gateway's own requests
+        stay within these rights, so that the audit log shows only refusals of commands."""
+        self.optional_writes = OptionalWrites(client, lambda key: self.rights.may_write(key))  # noqa: PLW0108 - the rights change
         self.cursors = CursorStore(client, layout, self.optional_writes)
         self.recent = RecentValues()
         self.page_cache = PageCache()

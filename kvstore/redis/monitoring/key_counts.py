@@ -154,7 +154,9 @@ class KeyCounts:
         """Returns the databases that may have keys, with one lookup for each that has."""
         layout, client = self._store.layout, self._store.client
         ranges = sorted((*layout.key_range(database), database) for database in range(DATABASES))
-        used = []
+        rights, used = self._store.rights, list[int]()
+        if not rights.reads.has_range(ranges[0][0], ranges[-1][1]):
+            return sorted(each[2] for each in ranges if rights.reads.has_range(*each[:2]))
         while ranges:
             try:
                 scan = client.scan_keys(start=ranges[0][0], end=ranges[-1][1], limit=1)

@@ -2,9 +2,9 @@
 
 Each database has its own setting. A database that has none follows the *shared* setting, which
 lies among the channels, and is the only one that release 0.4.0 knows. Each gateway polls the
-settings in the background, so no command waits for them. The polls also show which databases a
-user may read. A refused request is repeated only rarely, in a *probe*, because it can hide the
-user's own refusals in the audit log.
+settings in the background, so no command waits for them. Each poll first asks what the user may
+read and write. Nodes before 0.13.0 do not say, so the gateway tries, and repeats a refused request
+only rarely, in a *probe*, because it appears in the audit log as the user's.
 """
 
 from __future__ import annotations
@@ -106,7 +106,9 @@ class NotificationSetting:
         client, before = self._store.client, self.flags
         if set(before.values()) != {flags}:
             await client.delete(self._store.layout.channel(EVENTS))  # needs the right to publish
-        refusals = await asyncio.gather(*(self._store_own(each, flags) for each in before))
+        refusals = await asyncio.gather(
+            *(self._store_own(each, flags, database) for each in before)
+        )
         if len(before) == DATABASES and not any(refusals) and set(before.values()) != {flags}:
             key = self._shared_key
             await (client.put(key, flags) if flags else client.delete(key))
@@ -118,9 +120,12 @@ class NotificationSetting:
             for refusal in filter(None, refusals):
                 raise refusal
 
-    async def _store_own(self, database: int, flags: bytes) -> KVStoreError | None:
-        """Changes the setting of one database. Returns the cluster's refusal, if any."""
+    async def _store_own(self, database: int, flags: bytes, wanted: int) -> KVStoreError | None:
+        """Changes the setting of one database, for a user in the database `wanted`. Returns the
+        refusal, if any."""
         client, key = self._store.client, self._keys[database]
+        if database != wanted and not self._store.rights.may_write(key):
+            return PermissionDenied(f"this user may not write key {key!r}")
         own, is_same = self._stored.get(key), self.flags.get(database) == flags
         if self.is_anonymous:
             return None if own is None or is_same else await _refusal_of(client.delete(key))
@@ -137,7 +142,7 @@ class NotificationSetting:
             self._pause_s = POLL_S
             written, self._written = self._written - self._warned, set()
             probes = probes or bool(written) or self._clock() >= self._probe_at_s
-            skipped = set() if probes else self._refused.copy()
+            skipped = await self._forbidden_keys(probes=probes)
             stored = await self._read(skipped)
             owns = {n: stored[key] for n, key in enumerate(self._keys) if key in stored}
             shared = stored.get(self._shared_key)
@@ -153,6 +158,23 @@ class NotificationSetting:
                 self._probe_at_s = self._clock() + PROBE_S
             self._warn_if_silent(written)
             self.on_refreshed()
+
+    async def _forbidden_keys(self, *, probes: bool) -> set[bytes]:
+        """Updates the user's rights, and returns the settings and event keys to leave alone."""
+        store, layout = self._store, self._store.layout
+        try:
+            rights = await store.client._own_rights()
+        except Unauthenticated:
+            self._pause_s = _RIGHTS_S
+            return {self._shared_key, *self._keys}
+        if not rights.is_known:
+            store.rights = rights if probes else store.rights
+            return set() if probes else self._refused.copy()
+        store.rights = rights
+        events = [layout.private_channel(each, EVENTS) for each in range(DATABASES)]
+        self._refused = {key for key in (self._shared_key, *self._keys) if not rights.may_read(key)}
+        self._refused.update(key for key in events if not rights.may_write(key))
+        return self._refused.copy()
 
     def _note_writes(self, keys: Iterable[bytes]) -> None:
         """Has the next poll probe after a write without events: it may follow a grant."""
@@ -193,6 +215,8 @@ class NotificationSetting:
         while True:
             await asyncio.sleep(GRANT_S)
             refused = self.subscribed.keys() - self.flags.keys()
+            if self._store.rights.is_known:
+                continue  # the polls notice grants
             if any(await asyncio.gather(*map(self._may_read, refused))):
                 self._probe_at_s = self._clock()
 

@@ -113,10 +113,10 @@ class ScriptLibrary:
 
     async def _look_up(self, store: UserStore, sha1: bytes, *, renews: bool) -> LuaScript | None:
         """Reads the script from the cluster, and brings the cache up to date."""
-        try:
-            record, is_denied = await store.client.get_record(store.layout.script(sha1)), False
-        except PermissionDenied:
-            record, is_denied = None, True
+        key, record, is_denied = store.layout.script(sha1), None, True
+        if store.rights.may_read(key):
+            with suppress(PermissionDenied):
+                record, is_denied = await store.client.get_record(key), False
         cached = self._cache.get((store.number, sha1))
         if record is not None and sha1_of(record.value) == sha1:
             found = cached or _CachedScript(LuaScript.parse(record.value), store.held_scripts, True)
@@ -181,6 +181,8 @@ async def _renew(store: UserStore, sha1: bytes, record: Record) -> int | None:
 async def _generation(store: UserStore) -> int | None:
     """Returns the current generation, which it begins if necessary; None if that fails."""
     key, marker = store.layout.script(_MARKER.sha1), None
+    if not store.rights.may_read(key):
+        return None
     with suppress(KVStoreError):
         if (marker := await store.client.get_record(key, timeout_s=WAIT_S)) is None:
             await store.optional_writes.put(key, _MARKER.source, if_absent=True)

@@ -132,15 +132,17 @@ class GatewayUsers:
 
         Raises if it is unreachable.
         """
-        try:
-            await self._anonymous_client.get(self._layout.prefix, consistency=_ANY_REPLICA)
-        except (Unauthenticated, PermissionDenied):
-            self._refuses_anonymous_until_s = asyncio.get_running_loop().time() + _RECHECK_S
-            return False
-        return True
+        if not await self._anonymous_client._needs_login():
+            with suppress(Unauthenticated, PermissionDenied):
+                await self._anonymous_client.get(self._layout.prefix, consistency=_ANY_REPLICA)
+                return True
+        self._refuses_anonymous_until_s = asyncio.get_running_loop().time() + _RECHECK_S
+        return False
 
     async def check_cluster_responds(self) -> None:
         """Raises if no node responds. An outage of some partitions does not count."""
+        if self.needs_login and await self._anonymous_client._needs_login():
+            return
         with suppress(Unauthenticated, PermissionDenied):
             await self._anonymous_client.cluster_map()
 
@@ -224,6 +226,8 @@ class GatewayUsers:
 
     async def _check_token(self, client: AsyncClient) -> None:
         timeout_s = self._timeout_s + _REFUSAL_DELAY_S
+        if (await client._own_rights(timeout_s)).is_known:
+            return
         with suppress(PermissionDenied):  # a denial proves that the token is valid
             await client.get(self._layout.prefix, consistency=_ANY_REPLICA, timeout_s=timeout_s)
 

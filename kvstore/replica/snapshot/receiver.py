@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 
 from kvstore.cluster.errors import InvariantViolation
-from kvstore.cluster.ids import GroupId
+from kvstore.cluster.ids import META_GROUP, GroupId
 from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.codec.byteslist import CodecError, checksum
@@ -129,7 +129,8 @@ class SnapshotReceiver(HostPart):
         self._ticks += 1
         for group, stream in list(self.streams.items()):
             stream.silent_ticks += 1
-            if self._shared.space.is_short and not stream.is_complete:
+            is_short = self._shared.space.is_short and not self._may_use_reserve(group)
+            if is_short and not stream.is_complete:
                 self._discard(group)
             elif stream.silent_ticks >= SILENCE_TICKS_MAX:
                 self._suspend(group)
@@ -142,7 +143,7 @@ class SnapshotReceiver(HostPart):
     ) -> _IncomingStream | None:
         """Starts a stream with its first chunk; returns None if the snapshot is refused."""
         replica = self._shared.replicas.get(group)
-        has_space = self._shared.space.space is Space.ENOUGH
+        has_space = self._shared.space.space is Space.ENOUGH or self._may_use_reserve(group)
         if replica is None or replica.is_installing or not has_space:
             return None
         core = replica.core
@@ -166,6 +167,9 @@ class SnapshotReceiver(HostPart):
         writer = SnapshotChunkWriter(self._engine, group, generation, chunk.stream, page_bytes)
         stream = self.streams[group] = _IncomingStream(chunk.stream, chunk.request, writer, resumes)
         return stream
+
+    def _may_use_reserve(self, group: GroupId) -> bool:
+        return group == META_GROUP and self._shared.space.accepts_meta_snapshots
 
     def _pass_to_core(self, replica: Replica, request: SnapshotRequest) -> None:
         """Passes `request` to the core, once its snapshot is complete or known to be unneeded."""

@@ -1,33 +1,46 @@
-"""Lists and changes the cluster's users and roles (Admin.GetAccess, Admin.ChangeAccess).
+"""Lists and changes the cluster's users and roles, and tells callers their own rights.
 
-The leader of the meta group serves both RPCs. A change takes effect only if the users and roles
-are still as they were when it was proposed, so an old and a new leader cannot undo each other's
-changes.
+The leader of the meta group serves Admin.GetAccess and Admin.ChangeAccess. A change takes effect
+only if the users and roles are still as they were when it was proposed, so an old and a new leader
+cannot undo each other's changes.
+
+A change goes into the audit log when it is applied, because it may outlive its call and its leader.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from kvstore.client.admin.access import CHANGE_ACCESS, GET_ACCESS, user_message
-from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.errors import STALE_USERS
+from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.errors import InvalidArgument
+from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.security import access as rules
 from kvstore.security.access import Access, AccessChange, Role, TokenHash, User
 from kvstore.service.admin.joining import require_elastic_level
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.auth import audit
+from kvstore.service.auth.caller_context import (
+    ACCESS_STALENESS_S_MAX,
+    CALLER_CONTEXT,
+    CallerContext,
+    authorize_again,
+)
 from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context
 
 _HASH_BYTES: Final = 32
+_PROPOSALS_MAX: Final = 16
+
+_Proposal = tuple[AccessChange, pb.ChangeAccessRequest, CallerContext | None]
 
 
 class AccessService:
-    """Serves Admin.GetAccess and Admin.ChangeAccess."""
+    """Serves Admin.GetAccess, Admin.ChangeAccess and Admin.GetRights."""
 
     def __init__(
         self,
@@ -40,6 +53,27 @@ class AccessService:
         self._this_node = this_node
         self._calls = calls
         self._levels = levels
+        self._proposals: deque[_Proposal] = deque(maxlen=_PROPOSALS_MAX)
+        """The latest changes that this node has proposed, with their requests and callers."""
+        this_node.host.meta.on_access_changed = self._log_change
+
+    async def get_rights(
+        self, _request: pb.GetRightsRequest, _context: Context
+    ) -> pb.GetRightsResponse:
+        """Returns the caller's own rights. Raises Unavailable if they may be out of date."""
+        caller, host = CALLER_CONTEXT.get(), self._this_node.host
+        if caller is None or caller.rights is None:
+            return pb.GetRightsResponse(read_prefixes=[b""], write_prefixes=[b""], is_admin=True)
+        since_s = host.monotonic_s() - ACCESS_STALENESS_S_MAX
+        if not host.parts.follower_reads.has_map_as_of(since_s):
+            raise Unavailable(f"this node {STALE_USERS}: ask another one")
+        roles = caller.access.roles_of(caller.caller.user or "")
+        return pb.GetRightsResponse(
+            needs_login=caller.is_anonymous,
+            read_prefixes=sorted({prefix for role in roles for prefix in role.read}),
+            write_prefixes=sorted({prefix for role in roles for prefix in role.write}),
+            is_admin=caller.rights.is_admin or caller.is_cluster_member,
+        )
 
     async def get_access(
         self, request: pb.GetAccessRequest, _context: Context
@@ -85,16 +119,23 @@ class AccessService:
         require_elastic_level(cluster_map, self._levels())
         meta = self._this_node.host.meta
         seen_epoch = request.seen_epoch if request.HasField("seen_epoch") else None
-        has_proposed = False
         # Retry if a former leader's change commits first. The loop ends, since this node leads now.
         while (change := _change_of(meta.access, request)) is not None:
             if seen_epoch is not None and meta.access.epoch != seen_epoch:
                 return pb.ChangeAccessResponse(epoch=meta.access.epoch, is_outdated=True)
+            authorize_again()  # the former leader's change may have been a revocation
+            self._proposals.append((change, request, CALLER_CONTEXT.get()))
             await self._calls.propose_access(change)
-            has_proposed = True
-        if has_proposed:
-            audit.log_access_change(request, meta.access.epoch)
         return pb.ChangeAccessResponse(epoch=meta.access.epoch)
+
+    def _log_change(self, change: AccessChange) -> None:
+        """Logs an applied change if this node has proposed it, or leads in place of the node that
+        has, which may be down."""
+        proposal = next((each for each in self._proposals if each[0] == change), None)
+        if proposal is not None:
+            audit.log_access_change(*proposal)
+        elif self._this_node.host.replicas[META_GROUP].is_leader:
+            audit.log_access_change(change, None, None)
 
 
 def _change_of(access: Access, request: pb.ChangeAccessRequest) -> AccessChange | None:

@@ -28,9 +28,11 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.replica.replica import Replica
 from kvstore.replica.scrub.comparisons import ScrubResult
 from kvstore.replica.space import Space
+from kvstore.security.login import Login
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.read_only_service import ReadOnlyService, led_states, visible_prefixes
 from kvstore.service.admin.rejoin import RejoinService
+from kvstore.service.auth.caller_context import current_user
 from kvstore.service.node_context import NodeContext, is_unused
 from kvstore.service.rpc.handlers import ADMIN, Context, Methods, service_methods
 from kvstore.system.machine import installed_build
@@ -61,12 +63,12 @@ class AdminService:
         open_channel: OpenChannel,
         tick_s: float,
         data_bytes: Callable[[], int] = lambda: 0,
-        opener_for_user: Callable[[str], OpenChannel] | None = None,
+        opener_for_user: Callable[[Login], OpenChannel] | None = None,
     ) -> None:
         """Creates the admin service of a node.
 
-        `data_bytes` estimates the size of the engine's data. `opener_for_user(user)` returns a
-        channel opener, which this node uses to forward calls on behalf of that user.
+        `data_bytes` estimates the size of the engine's data. `opener_for_user(login)` returns a
+        channel opener, which this node uses to forward calls on behalf of a user.
         """
         self._this_node = this_node
         self._data_bytes = data_bytes
@@ -227,6 +229,8 @@ class AdminService:
             raise Unavailable("this node does not lead the meta group")
         if host.meta.map is None:
             raise Unavailable("the cluster is still starting")
+        if current_user():  # a new leader may have yet to apply the user's revocation
+            await self.meta_calls.confirm_caller()
         is_spread = host.meta.map.node(NodeId(name)) is None
         hot = await self._hot_partitions() if is_spread and self._hot_partitions else ()
         command = _leaders_command(host.meta.map, name, hot)

@@ -20,9 +20,11 @@ from kvstore.cluster.partition.meta import MetaCommand
 from kvstore.control.leader_balancer import applied_map
 from kvstore.errors import OutcomeUnknown, Unavailable
 from kvstore.net.methods import Method
-from kvstore.net.status import CallFailed, Code
+from kvstore.net.status import REASON_KEY, CallFailed, Code
+from kvstore.replica.space import Space
 from kvstore.security.access import AccessChange
-from kvstore.service.auth.caller_context import CALLER_CONTEXT
+from kvstore.security.login import Login, forwarding_login
+from kvstore.service.auth.caller_context import CALLER_CONTEXT, authorize_again
 from kvstore.service.leadership import confirm_leadership
 from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import CallRefused
@@ -54,9 +56,9 @@ class MetaCalls:
         this_node: NodeContext,
         open_channel: OpenChannel,
         tick_s: float,
-        opener_for_user: Callable[[str], OpenChannel] | None = None,
+        opener_for_user: Callable[[Login], OpenChannel] | None = None,
     ) -> None:
-        """`opener_for_user` maps a user's name to a function that opens channels on that user's
+        """`opener_for_user` maps a user's login to a function that opens channels on that user's
         behalf. `tick_s` is the interval at which the outcome of a proposal is polled."""
         self._this_node = this_node
         self._open_channel = open_channel
@@ -81,13 +83,38 @@ class MetaCalls:
             return await self._forward_to_leader(method, request)
         try:
             async with asyncio.timeout(DECISION_TIMEOUT_S), self._lock:
-                await confirm_leadership(self._this_node, META_GROUP, _CONFIRM_TIMEOUT_S)
+                await self.confirm_caller()
                 cluster_map = applied_map(host)
                 if cluster_map is None:
-                    raise Unavailable("the cluster is still starting")
+                    advice = self._disk_advice()
+                    waits = (
+                        "an earlier change is waiting"
+                        if advice
+                        else "the cluster is still starting"
+                    )
+                    raise Unavailable(waits + advice)
                 return await decide(cluster_map, request)
         except TimeoutError:
-            raise OutcomeUnknown("no majority answered in time") from None
+            raise OutcomeUnknown(f"no majority answered in time{self._disk_advice()}") from None
+
+    async def confirm_caller(self) -> None:
+        """Confirms that this node leads the meta group, and checks the caller again, now against
+        users and roles that include every acknowledged change. Raises Unavailable or CallFailed."""
+        await confirm_leadership(self._this_node, META_GROUP, _CONFIRM_TIMEOUT_S)
+        authorize_again()
+
+    def _disk_advice(self) -> str:
+        """Returns advice for a change that has timed out, if voters lack the space to store it."""
+        host = self._this_node.host
+        if host.meta.map is None or (
+            host.space.space is not Space.NONE
+            and all(map(host.contacts.accepts_entries, host.meta.map.voters))
+        ):
+            return ""
+        return (
+            ", and some nodes cannot write to their disks: free space on the nodes that"
+            " `kvstore status` names, and then repeat the change"
+        )
 
     async def _forward_to_leader(self, method: Method[Q, R], request: Any) -> R:
         """Forwards `request` to the leader of the meta group, and returns its response. A request
@@ -108,13 +135,15 @@ class MetaCalls:
             return await call_once(channel, method, forwarded, DECISION_TIMEOUT_S)
         except CallFailed as error:
             if error.code in _RELAYED_CODES:
-                raise CallRefused(error.code, error.details) from None
+                reason = tuple(each for each in error.trailers.items() if each[0] == REASON_KEY)
+                raise CallRefused(error.code, error.details, reason) from None
             if error.code is Code.UNIMPLEMENTED:
                 raise permanent_refusal(
                     f"node {node.node_id} runs an older release: upgrade it first"
                 ) from None
             if classify_error(error).verdict is RetryVerdict.UNKNOWN:
-                raise OutcomeUnknown(error.details) from None
+                advice = self._disk_advice()
+                raise OutcomeUnknown(error.details.removesuffix(advice) + advice) from None
             raise Unavailable(error.details) from None
 
     def _opener_for_caller(self) -> OpenChannel:
@@ -129,7 +158,8 @@ class MetaCalls:
             or caller_context.caller.node is not None
         ):
             return self._open_channel
-        return self._opener_for_user(caller_context.caller.user or "")
+        caller = caller_context.caller
+        return self._opener_for_user(forwarding_login(caller.user or "", caller.token_id))
 
     async def propose(self, command: MetaCommand, result: Callable[[ClusterMap], T | None]) -> T:
         """Proposes `command`, and waits until `result` finds its effect in the cluster map.

@@ -145,9 +145,9 @@ def _authorize(prefix: bytes) -> None:
     end = prefix_end(prefix)
     is_admin = caller.rights.is_admin or caller.is_cluster_member
     if not is_admin and not caller.rights.writes.has_range(prefix, end):
-        reason = f"user {caller.caller.user} may not write {describe_range(prefix, end)}"
-        audit.log_refusal(caller, _PATH, reason)
-        raise PermissionDenied(reason)
+        raise PermissionDenied(
+            f"user {caller.caller.user} may not write {describe_range(prefix, end)}"
+        )
 
 
 def _command(

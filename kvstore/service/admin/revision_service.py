@@ -19,7 +19,6 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.replica.requests import SectionStatus, WriteRequest
 from kvstore.security.access import Rights
 from kvstore.service.admin.meta_calls import permanent_refusal
-from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.kv.batch import BatchReply
 from kvstore.service.node_context import NodeContext
@@ -33,7 +32,6 @@ CLOCK_SKEW_S: Final = 60
 CALLS_MAX: Final = 4
 """The most calls that a node serves at once. Each proposes one entry per partition."""
 
-_PATH: Final = "/kvstore.v1.Admin/RaiseRevisions"
 _KINDS: Final = bytes((OperationKind.RAISE_FLOORS,))
 
 
@@ -73,7 +71,6 @@ class RevisionService:
         if caller is None or caller.rights is None or caller.is_cluster_member:
             return
         if reason := denial_reason(request, caller.rights, self._wall_ms()):
-            audit.log_refusal(caller, _PATH, reason)
             raise PermissionDenied(reason)
 
     async def _propose(self, floors: Floors, timeout_s: float) -> list[int]:

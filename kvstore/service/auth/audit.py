@@ -1,12 +1,14 @@
 """The audit log: logins, refusals, admin calls and tunnels. It contains keys, but never values.
 
-The audit log is part of the node's log. Each of its lines has `logger=kvstore.audit`.
+The audit log is part of the node's log. Each of its lines has `logger=kvstore.audit`, and is
+written at any log level.
 """
 
 from __future__ import annotations
 
+import logging
 import time
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
@@ -15,13 +17,15 @@ import structlog
 from google.protobuf.message import Message
 
 from kvstore.codec.text import to_cell
-from kvstore.security.access import PREFIXES_MAX
+from kvstore.security.access import PREFIXES_MAX, AccessChange
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 
 _NAME: Final = "kvstore.audit"
 _REPEAT_INTERVAL_S: Final = 60.0
-"""The interval for logging a count of repeated refusals. A caller's first refusal per method is
-logged at once."""
+"""The interval for logging a count of repeated refusals. The first one is logged at once."""
+DISTINCT_REFUSALS_MAX: Final = 16
+"""The most different refusals of one method that are logged for a caller in that interval. Further
+ones count as repeats, so that no caller can fill the disk."""
 _REPEATS_TRACKED_MAX: Final = 1024
 _TEXT_MAX: Final = 100
 _NOT_LOGGED: Final = frozenset(
@@ -30,20 +34,31 @@ _NOT_LOGGED: Final = frozenset(
 )
 """Request fields that are omitted from the log."""
 
-_log = structlog.get_logger(_NAME)
+
+def new_logger() -> Any:
+    """Returns a logger that ignores the node's log level."""
+    unfiltered = structlog.make_filtering_bound_logger(logging.INFO)
+    return structlog.wrap_logger(None, wrapper_class=unfiltered)
+
+
+_log = new_logger()
 
 
 @dataclass(slots=True)
 class _RepeatedRefusals:
-    """The refusals of one method to one caller since they were last logged."""
+    """The repeats of one refusal since it was last logged."""
 
     since_s: float
     count: int = 0
     last: dict[str, str] | None = None
 
 
-_repeats: Final[OrderedDict[tuple[object, ...], _RepeatedRefusals]] = OrderedDict()
-"""The repeated refusals, oldest first."""
+_Source = tuple[str | None, str | None, str, str]
+"""The user, node and host of a caller, and the method that it has called."""
+_repeats: Final[OrderedDict[tuple[_Source, str], _RepeatedRefusals]] = OrderedDict()
+"""The recent refusals, oldest first, by their source and by what was refused."""
+_distinct: Final = Counter[_Source]()
+"""The number of entries that each source has in `_repeats`."""
 
 
 def log_login(caller_context: CallerContext) -> None:
@@ -53,9 +68,7 @@ def log_login(caller_context: CallerContext) -> None:
 
 def log_admin_call(caller_context: CallerContext, call: str, request: Message) -> None:
     """Logs a call that needs admin rights, with the fields of its request."""
-    _log.info(
-        "admin call", call=call, **dict(_fields_of(request)), **_caller_fields(caller_context)
-    )
+    _log.info("admin call", call=call, **dict(_fields_of(request)) | _caller_fields(caller_context))
 
 
 def log_tunnel(to: str, source: str) -> None:
@@ -64,14 +77,14 @@ def log_tunnel(to: str, source: str) -> None:
     _log.info("tunnel", to=to, source=source, **_caller_fields(CALLER_CONTEXT.get()))
 
 
-def log_access_change(request: Message, epoch: int) -> None:
-    """Logs that the current call has changed a user or a role."""
-    _log.info(
-        "access changed",
-        epoch=epoch,
-        **dict(_fields_of(request)),
-        **_caller_fields(CALLER_CONTEXT.get()),
-    )
+def log_access_change(
+    change: AccessChange, request: Message | None, caller_context: CallerContext | None
+) -> None:
+    """Logs that `change` has taken effect. Only the node that has proposed it knows the request
+    and its caller; another node names the users and roles."""
+    names = {"users": [*change.users][:PREFIXES_MAX], "roles": [*change.roles]}
+    fields = {k: v for k, v in names.items() if v} if request is None else dict(_fields_of(request))
+    _log.info("access changed", epoch=change.epoch + 1, **fields, **_caller_fields(caller_context))
 
 
 def log_key_denial(reason: str, key: bytes | None) -> None:
@@ -83,9 +96,13 @@ def log_key_denial(reason: str, key: bytes | None) -> None:
 
 
 def log_refusal(caller_context: CallerContext, call: str, reason: str, **more: str) -> None:
-    """Logs a refused call, or only counts it if the caller was recently refused the same method."""
+    """Logs a refused call, or only counts it if it repeats a recent refusal."""
+    flush_refusals()
     caller = caller_context.caller
-    repeat_key = (caller.user, caller.node, caller.peer.rpartition(":")[0], call)
+    source = (caller.user, caller.node, caller.peer.rpartition(":")[0], call)
+    repeat_key = source, " ".join((reason, *more.values()))
+    if repeat_key not in _repeats and _distinct[source] >= DISTINCT_REFUSALS_MAX:
+        repeat_key = source, ""
     fields = {"call": call, "reason": reason, **more, **_caller_fields(caller_context)}
     repeats = _repeats.get(repeat_key)
     if repeats is not None:
@@ -93,9 +110,9 @@ def log_refusal(caller_context: CallerContext, call: str, reason: str, **more: s
         repeats.last = fields
         return
     _log.warning("refused", **fields)
-    _repeats[repeat_key] = _RepeatedRefusals(time.monotonic())
+    _track(repeat_key)
     if len(_repeats) > _REPEATS_TRACKED_MAX:
-        _log_repeats(_repeats.popitem(last=False)[1])
+        _log_oldest_repeats()
 
 
 def flush_refusals() -> None:
@@ -105,15 +122,32 @@ def flush_refusals() -> None:
     """
     now_s = time.monotonic()
     while _repeats and now_s - next(iter(_repeats.values())).since_s >= _REPEAT_INTERVAL_S:
-        repeat_key, repeats = _repeats.popitem(last=False)
-        _log_repeats(repeats)
-        if repeats.count:
-            _repeats[repeat_key] = _RepeatedRefusals(now_s)
+        if repeat_key := _log_oldest_repeats():
+            _track(repeat_key)
 
 
-def _log_repeats(repeats: _RepeatedRefusals) -> None:
-    if repeats.last is not None:
-        _log.warning("refused", times=repeats.count, **repeats.last)
+def flush_all_refusals() -> None:
+    """Logs the repeats that are still waiting for their interval. Call this before exiting."""
+    while _repeats:
+        _log_oldest_repeats()
+
+
+def _track(repeat_key: tuple[_Source, str]) -> None:
+    _repeats[repeat_key] = _RepeatedRefusals(time.monotonic())
+    _distinct[repeat_key[0]] += 1
+
+
+def _log_oldest_repeats() -> tuple[_Source, str] | None:
+    """Forgets the oldest refusal. If it was repeated, logs how often, and returns its key."""
+    repeat_key, repeats = _repeats.popitem(last=False)
+    source = repeat_key[0]
+    _distinct[source] -= 1
+    if not _distinct[source]:
+        del _distinct[source]
+    if repeats.last is None:
+        return None
+    _log.warning("refused", times=repeats.count, **repeats.last)
+    return repeat_key
 
 
 def log_wrong_token(caller_context: CallerContext, call: str, in_a_row: int) -> None:
@@ -123,9 +157,9 @@ def log_wrong_token(caller_context: CallerContext, call: str, in_a_row: int) -> 
         _log.warning("wrong token", call=call, in_a_row=in_a_row, **_caller_fields(caller_context))
 
 
-def log_call_terminated(caller_context: CallerContext, reason: str) -> None:
+def log_call_terminated(caller_context: CallerContext, call: str, reason: str) -> None:
     """Logs that a running call was terminated because its caller lost the permission for it."""
-    _log.warning("ended", reason=reason, **_caller_fields(caller_context))
+    _log.warning("ended", call=call, reason=reason, **_caller_fields(caller_context))
 
 
 def _caller_fields(caller_context: CallerContext | None) -> dict[str, str]:
@@ -135,6 +169,7 @@ def _caller_fields(caller_context: CallerContext | None) -> dict[str, str]:
         named |= {
             "user": caller_context.caller.user,
             "node": caller_context.caller.node,
+            "token": caller_context.caller.token_id,
             "peer": caller_context.caller.peer,
         }
     return {name: value for name, value in named.items() if value}

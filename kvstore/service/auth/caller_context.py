@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Final
@@ -35,6 +35,12 @@ class CallerContext:
     """Why authentication failed; empty if it succeeded."""
     has_unknown_token: bool = False
     """Whether the caller sent a token that belongs to no user."""
+    is_anonymous: bool = False
+    """Whether the caller has presented neither a token nor a certificate."""
+    is_unknown: bool = False
+    """Whether `access` lacks the caller's user or token, which may be revoked, or very new."""
+    authorize: Callable[[], None] | None = field(default=None, compare=False)
+    """For an admin call: checks the caller against the latest users. Raises CallFailed."""
     ranges: list[KeyRange] | None = field(default=None, compare=False)
     """The key ranges that a long-running call keeps reading."""
 
@@ -74,6 +80,13 @@ def current_restricted_rights() -> Rights | None:
     """Returns the current caller's rights to keys, or None if they are unrestricted."""
     caller_context = CALLER_CONTEXT.get()
     return None if caller_context is None else caller_context.restricted_rights
+
+
+def authorize_again() -> None:
+    """Raises CallFailed if the caller of the current admin call has lost the right to it."""
+    caller_context = CALLER_CONTEXT.get()
+    if caller_context is not None and caller_context.authorize is not None:
+        caller_context.authorize()
 
 
 def require_readable_ranges(ranges: Sequence[KeyRange]) -> None:

@@ -5,8 +5,12 @@ such a change, long-running calls are checked again too.
 
 A node that is cut off from the others may not know the latest users. Where it would refuse a
 caller, it answers Unavailable instead, because another node may allow the call. A node that has
-just started serves no keys until it has caught up with the users and roles, but waits at most
-_CATCHING_UP_S_MAX for that.
+just started serves no keys and no admins until it has caught up with the users and roles, but waits
+at most _CATCHING_UP_S_MAX for that.
+
+A forwarded call names its user and the id of its token, and the node that executes it checks both
+again. Either node may be the one that lags, so a node refuses an unknown user or token only after
+it has confirmed that its users are newer than the call.
 """
 
 from __future__ import annotations
@@ -31,7 +35,13 @@ from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import NO_RIGHTS, NODE_RIGHTS, Access, Rights
 from kvstore.security.caller import Caller
-from kvstore.security.login import TOKEN_HEADER, USER_HEADER, parse_bearer_token
+from kvstore.security.login import (
+    TOKEN_HEADER,
+    TOKEN_ID_HEADER,
+    USER_HEADER,
+    parse_bearer_token,
+    token_id_in,
+)
 from kvstore.security.wrong_tokens import WrongTokenCounter, delay_s
 from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import (
@@ -45,9 +55,24 @@ from kvstore.service.rpc.handlers import Context, Methods, as_status
 
 _CALLERS_MAX: Final = 64
 """The most callers cached per connection. A proxy may carry the calls of many users."""
-_KV_PATH_PREFIX: Final = "/kvstore.v1.KV/"
 _BATCH: Final = "/kvstore.v1.KV/Batch"
 _EVENTS: Final = "/kvstore.v1.KV/Events"
+_SERVED_AT_START: Final = frozenset(
+    {"/kvstore.v1.Relay/Tunnel"}
+    | {f"/kvstore.v1.Admin/{name}" for name in ("Status", "GetMap", "Metrics")}
+)
+"""The calls that need not wait until a node that has just started knows the latest users."""
+_CHECKED_BY_HANDLER: Final = frozenset(
+    ("/kvstore.v1.KV/Snapshot", "/kvstore.v1.Admin/ReadOnly", "/kvstore.v1.Admin/RaiseRevisions")
+)
+"""The short calls whose handlers raise PermissionDenied on their own. Those of other calls pass on
+the refusal of another node, which has logged it."""
+_UNKNOWN_TOKEN: Final = "this token is unknown: it is wrong, or was revoked"  # noqa: S105 - a text
+_CONFIRM_S_MAX: Final = 2.0
+"""The longest wait for the confirmation that a user or token is really unknown."""
+_CONFIRM_POLL_S: Final = 0.02
+_BEHIND_S: Final = 10.0
+"""The status warns of a node that has not confirmed its users for this long."""
 _DELAYED_MAX: Final = 4096
 """The most refusals that are delayed at once. Further refusals are sent immediately."""
 _CATCHING_UP_S_MAX: Final = 5.0
@@ -94,7 +119,7 @@ class AuthInterceptor:
         self._delayed = 0
         self._checked_access = meta.access
         """The users and roles against which the calls in `_long_calls` were last checked."""
-        self._long_calls: dict[Context, tuple[RequiredCaller, CallerContext]] = {}
+        self._long_calls: dict[Context, tuple[str, CallerContext]] = {}
 
     def wrap_methods(self, methods: Methods) -> Methods:
         """Returns `methods` with each handler wrapped in its permission check."""
@@ -148,49 +173,61 @@ class AuthInterceptor:
         caller's identity set."""
         caller_context = self._caller_context_of(context)
         if caller_context.auth_error or required is not RequiredCaller.USER or self._is_catching_up:
-            caller_context = await self._authorize(path, required, context)
+            caller_context = await self._authorize(path, context)
         if required is RequiredCaller.ADMIN or required is RequiredCaller.RESTORE:
             audit.log_admin_call(caller_context, path, request)
+            caller_context = replace(caller_context, authorize=partial(self._check, path, context))
         CALLER_CONTEXT.set(None if required is RequiredCaller.NODE else caller_context)
-        return await serve(request, context)
-
-    async def _serve_long_call(
-        self, path: str, required: RequiredCaller, serve: Any, request: Any, context: Context
-    ) -> Any:
-        """Authorizes and runs a stream or a long poll, and registers it so that `tick` can
-        terminate it if the caller loses the permission."""
-        caller_context = replace(await self._authorize(path, required, context), ranges=[])
-        CALLER_CONTEXT.set(caller_context)
-        self._long_calls[context] = required, caller_context
         try:
             return await serve(request, context)
         except CallFailed as error:
-            if error.code is Code.PERMISSION_DENIED:
-                if not self._is_access_fresh:
-                    raise as_status(_ACCESS_MAY_BE_STALE) from None
-                audit.log_refusal(caller_context, path, error.details)
+            if path in _CHECKED_BY_HANDLER:
+                self._on_handler_error(path, caller_context, error)
+            raise
+
+    async def _serve_long_call(
+        self, path: str, _required: RequiredCaller, serve: Any, request: Any, context: Context
+    ) -> Any:
+        """Authorizes and runs a stream or a long poll, and registers it so that `tick` can
+        terminate it if the caller loses the permission."""
+        caller_context = replace(await self._authorize(path, context), ranges=[])
+        CALLER_CONTEXT.set(caller_context)
+        self._long_calls[context] = path, caller_context
+        try:
+            return await serve(request, context)
+        except CallFailed as error:
+            self._on_handler_error(path, caller_context, error)
             raise
         finally:
             self._long_calls.pop(context, None)
 
+    def _on_handler_error(
+        self, path: str, caller_context: CallerContext, error: CallFailed
+    ) -> None:
+        """Logs `error` if it is a refusal. Raises another error if the refusal is uncertain."""
+        if error.code is Code.PERMISSION_DENIED:
+            if not self._is_access_fresh:
+                raise as_status(_ACCESS_MAY_BE_STALE) from None
+            audit.log_refusal(caller_context, path, error.details)
+
     def _caller_context_of(self, context: Context) -> CallerContext:
         """Returns the caller from the connection's cache, or authenticates it now."""
         headers, callers = context.headers, context.caller_cache
-        credentials = headers.get(TOKEN_HEADER), headers.get(USER_HEADER)
+        shown = headers.get(TOKEN_HEADER), headers.get(USER_HEADER), headers.get(TOKEN_ID_HEADER)
         # String hashes are randomized per process, so the lookup time reveals nothing about tokens.
-        caller_context: CallerContext | None = callers.get(credentials)
+        caller_context: CallerContext | None = callers.get(shown)
         access, cluster_map = self._meta.access, self._meta.map
         if (
             caller_context is None
             or caller_context.access is not access
             or (caller_context.cluster_map is not cluster_map and context.caller.node is not None)
         ):
-            is_new = caller_context is None
-            caller_context = self._authenticate(context, access, cluster_map, *credentials)
+            is_new = caller_context is None or bool(caller_context.auth_error)
+            caller_context = self._authenticate(context, access, cluster_map, *shown)
             if len(callers) >= _CALLERS_MAX:
                 callers.clear()
             if not caller_context.has_unknown_token:
-                callers[credentials] = caller_context
+                callers[shown] = caller_context
             if (
                 is_new
                 and self._is_on
@@ -207,11 +244,12 @@ class AuthInterceptor:
         cluster_map: ClusterMap | None,
         authorization: str | None,
         forwarded_user: str | None,
+        forwarded_token_id: str | None,
     ) -> CallerContext:
         """Identifies the caller by the `forwarded_user` header, the `authorization` header or its
         certificate, in that order. A failure is not raised, but stored in the result's
         `auth_error`."""
-        caller, problem, has_unknown_token = context.caller, "", False
+        caller, problem, has_unknown_token, is_anonymous = context.caller, "", False, False
         if forwarded_user is not None:
             is_trusted = caller.node is not None and is_member(caller.node, cluster_map)
             if self._is_on and not is_trusted:
@@ -219,38 +257,54 @@ class AuthInterceptor:
             elif not forwarded_user:
                 problem = "a node has forwarded a call without a token or certificate"
             caller = replace(caller, user=None if problem else forwarded_user, node=None)
+            if forwarded_token_id and not problem:
+                caller = replace(caller, token_id=forwarded_token_id)
+                if access.owner_of(forwarded_token_id) != forwarded_user:
+                    problem = _UNKNOWN_TOKEN
         elif authorization is not None:
             user = access.user_of(parse_bearer_token(authorization))
             caller, has_unknown_token = replace(caller, user=user, node=None), user is None
-            problem = (
-                "this token is unknown: it is wrong, or was revoked" if has_unknown_token else ""
-            )
-        elif caller.user is None and caller.node is None:
+            caller = replace(caller, token_id=token_id_in(authorization))
+            problem = _UNKNOWN_TOKEN if has_unknown_token else ""
+        elif is_anonymous := caller.user is None and caller.node is None:
             problem = "this cluster requires authentication: present a token or a certificate"
         if caller.user is not None and caller.user not in access.users:
             problem = f"there is no user {caller.user} (any more)"
         rights = None
         if self._is_on:
             rights = NO_RIGHTS if problem else _rights_of(caller, access, cluster_map)
-        return CallerContext(caller, access, cluster_map, rights, problem, has_unknown_token)
+        is_unknown = bool(problem and (caller.user or caller.token_id))
+        return CallerContext(
+            caller,
+            access,
+            cluster_map,
+            rights,
+            problem,
+            has_unknown_token,
+            is_anonymous,
+            is_unknown,
+        )
 
-    async def _authorize(
-        self, path: str, required: RequiredCaller, context: Context
-    ) -> CallerContext:
-        """Checks that the caller is of the `required` kind for the RPC `path`, and returns its
-        identity. Raises CallFailed if the call is not allowed."""
+    async def _authorize(self, path: str, context: Context) -> CallerContext:
+        """Checks that the caller may make the RPC `path`, and returns its identity. Raises
+        CallFailed if the call is not allowed."""
         caller_context = self._caller_context_of(context)
-        if caller_context.has_unknown_token and self._is_access_fresh:
-            await self._delay_refusal(path, caller_context, context.time_remaining())
-            caller_context = self._caller_context_of(
-                context
-            )  # this node may have learnt of the token meanwhile
-        accesses_keys = required is RequiredCaller.READ_ALL or path.startswith(_KV_PATH_PREFIX)
-        if self._is_catching_up and accesses_keys and caller_context.caller.node is None:
+        if (
+            caller_context.is_unknown or caller_context.has_unknown_token
+        ) and self._is_access_fresh:
+            await self._confirm_unknown(path, context)
+        must_wait = self._is_catching_up and path not in _SERVED_AT_START
+        if must_wait and caller_context.caller.node is None:
             raise as_status(_ACCESS_MAY_BE_STALE)
-        reason = _authorization_error(caller_context, required)
+        self._check(path, context)
+        return self._caller_context_of(context)
+
+    def _check(self, path: str, context: Context) -> None:
+        """Raises CallFailed unless the users that this node knows now allow the RPC `path`."""
+        caller_context = self._caller_context_of(context)
+        reason = _authorization_error(caller_context, REQUIRED_CALLERS[path])
         if reason is None:
-            return caller_context
+            return
         if not self._is_access_fresh:
             raise as_status(_ACCESS_MAY_BE_STALE)
         if not caller_context.has_unknown_token:
@@ -263,23 +317,46 @@ class AuthInterceptor:
         date."""
         return self._is_meta_fresh_as_of(self._now_s() - ACCESS_STALENESS_S_MAX)
 
-    async def _delay_refusal(
-        self, path: str, caller_context: CallerContext, left_s: float | None
-    ) -> None:
-        """Waits before a wrong token is refused, longer for each attempt from the same address.
+    async def _confirm_unknown(self, path: str, context: Context) -> None:
+        """Waits until this node knows the caller, or knows all users as of the call's arrival.
+        Raises CallFailed if it does neither in time.
 
-        The delay is at most half of `left_s`, the time until the call's deadline. A caller
-        whose token was revoked therefore gets the reason for the refusal, not a timeout.
+        Then delays a wrong token, longer for each attempt from the same address. All this takes at
+        most half of the call's time, so that a revoked caller gets the reason, and not a timeout.
         """
-        address = caller_context.caller.peer.rpartition(":")[0]
-        count = self._wrong_tokens.record(address, self._now_s())
-        audit.log_wrong_token(caller_context, path, count)
-        if self._delayed < _DELAYED_MAX:
+        arrived_s, left_s = self._now_s(), context.time_remaining()
+        end_s = math.inf if left_s is None else arrived_s + left_s / 2
+        delay_end_s = arrived_s
+        try:
+            while self._caller_context_of(context).is_unknown:
+                if self._is_meta_fresh_as_of(arrived_s):
+                    break
+                if self._now_s() >= min(end_s, arrived_s + _CONFIRM_S_MAX):
+                    raise as_status(_ACCESS_MAY_BE_STALE)
+                await asyncio.sleep(_CONFIRM_POLL_S)
+        finally:  # also if the caller has not waited for the answer
+            caller_context = self._caller_context_of(context)
+            if caller_context.has_unknown_token:
+                address = caller_context.caller.peer.rpartition(":")[0]
+                count = self._wrong_tokens.record(address, arrived_s)
+                audit.log_wrong_token(caller_context, path, count)
+                delay_end_s += delay_s(count)
+        if (wait_s := min(delay_end_s, end_s) - self._now_s()) > 0 and self._delayed < _DELAYED_MAX:
             self._delayed += 1
             try:
-                await asyncio.sleep(min(delay_s(count), math.inf if left_s is None else left_s / 2))
+                await asyncio.sleep(wait_s)
             finally:
                 self._delayed -= 1
+
+    def warnings(self) -> list[str]:
+        """Returns a warning for the status if this node may have missed changes of users."""
+        since_s = self._now_s() - _BEHIND_S
+        if not self._is_on or since_s < self._started_s or self._is_meta_fresh_as_of(since_s):
+            return []
+        return [
+            "it cannot follow the meta group, and so may accept revoked tokens: give it disk space"
+            " and a connection to a majority of the nodes, or stop it"
+        ]
 
     # --- running calls
 
@@ -293,17 +370,18 @@ class AuthInterceptor:
         if access is self._checked_access:
             return
         self._checked_access = access
-        for context, (required, before) in list(self._long_calls.items()):
+        for context, (path, before) in list(self._long_calls.items()):
             caller_context = replace(self._caller_context_of(context), ranges=before.ranges)
-            reason = _authorization_error(caller_context, required) or _range_permission_error(
-                caller_context
-            )
+            reason = _authorization_error(
+                caller_context, REQUIRED_CALLERS[path]
+            ) or _range_permission_error(caller_context)
             if reason is None:
-                self._long_calls[context] = required, caller_context
+                self._long_calls[context] = path, caller_context
                 continue
-            audit.log_call_terminated(caller_context, str(reason))
+            audit.log_call_terminated(before, path, str(reason))
             del self._long_calls[context]
-            context.end(as_status(reason))
+            # A node that is catching up may have yet to learn that the right was granted again.
+            context.end(as_status(reason if self._is_access_fresh else _ACCESS_MAY_BE_STALE))
 
     def _refresh_access(self) -> None:
         """Checks in the background that this node's copy of the users and roles is up to date.
@@ -334,9 +412,10 @@ def _authorization_error(
     """Returns the error that refuses a call, or None if the call is allowed."""
     if caller_context.auth_error and caller_context.cluster_map is None:
         return _ACCESS_MAY_BE_STALE  # this node may be new, or have lost its data
-    if caller_context.auth_error:
+    is_open = required is RequiredCaller.ANYBODY
+    if caller_context.auth_error and not (is_open and caller_context.is_anonymous):
         return Unauthenticated(caller_context.auth_error)
-    if required is RequiredCaller.USER:
+    if is_open or required is RequiredCaller.USER:
         return None
     rights = caller_context.rights or NO_RIGHTS
     is_admin = rights.is_admin or caller_context.is_cluster_member

@@ -17,6 +17,8 @@ from kvstore.operations.operation import WRITE_RPCS
 class RequiredCaller(Enum):
     """The kind of caller that an RPC requires. The values appear in docs/operate/security.md."""
 
+    ANYBODY = "no login"
+    """A caller without credentials, or with valid ones."""
     USER = "a user, or a node"
     """Any authenticated caller. Its roles decide which keys it may use."""
     READ_ALL = "a user who may read all keys"
@@ -49,6 +51,7 @@ REQUIRED_CALLERS: Final[Mapping[str, RequiredCaller]] = {
         ),
         RequiredCaller.USER,
     ),
+    "/kvstore.v1.Admin/GetRights": RequiredCaller.ANYBODY,
     "/kvstore.v1.Admin/Backup": RequiredCaller.READ_ALL,
     "/kvstore.v1.Admin/RaiseRevisions": RequiredCaller.RESTORE,
     "/kvstore.v1.Admin/HotKeys": RequiredCaller.READ_ALL,

@@ -1,6 +1,7 @@
-"""The clients through which a node forwards plain calls, one for each user.
+"""The clients through which a node forwards plain calls, one for each user and token.
 
-Partition leaders therefore check the user's permissions, not those of the forwarding node.
+Partition leaders therefore check the user's token and permissions, not those of the forwarding
+node.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Any, Final
 
 from kvstore.client import AsyncClient
 from kvstore.client.base import started_dispatcher
+from kvstore.security.login import Login, forwarding_login
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 
 CLIENTS_MAX: Final = 64
@@ -40,15 +42,17 @@ class _UserClient:
 
 
 class UserClients:
-    """A pool of the clients through which a node forwards calls, one per user. Closes idle clients
-    when there are too many."""
+    """A pool of the clients through which a node forwards calls, one per user and token. Closes
+    idle clients when there are too many."""
 
-    def __init__(self, anonymous: AsyncClient, create_client: Callable[[str], AsyncClient]) -> None:
-        """`anonymous` serves callers without a user. `create_client` creates the client of a
-        user."""
+    def __init__(
+        self, anonymous: AsyncClient, create_client: Callable[[Login], AsyncClient]
+    ) -> None:
+        """`anonymous` serves callers without a user. `create_client` creates a client that
+        forwards calls with a login."""
         self._anonymous = anonymous
         self._create_client = create_client
-        self._clients: OrderedDict[str, _UserClient] = OrderedDict()
+        self._clients: OrderedDict[tuple[str, str], _UserClient] = OrderedDict()
         self._closing: set[asyncio.Task[None]] = set()
 
     def for_caller(self) -> AsyncClient:
@@ -56,11 +60,11 @@ class UserClients:
         caller_context = CALLER_CONTEXT.get()
         if caller_context is None or caller_context.caller.user is None:
             return self._anonymous
-        user = caller_context.caller.user
+        user = caller_context.caller.user, caller_context.caller.token_id
         entry = self._clients.get(user)
         if entry is None:
             self._evict_idle()
-            entry = self._clients[user] = _UserClient(self._create_client(user))
+            entry = self._clients[user] = _UserClient(self._create_client(forwarding_login(*user)))
         self._clients.move_to_end(user)
         return entry.acquire_for(asyncio.current_task())
 

@@ -6,7 +6,7 @@ change of users leaves alone.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, Term
@@ -19,7 +19,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.meta import decode_map, decode_meta_command, encode_map
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.errors import InvariantViolation
-from kvstore.security.access import Access
+from kvstore.security.access import Access, AccessChange
 from kvstore.security.access_format import (
     decode_access,
     decode_access_change,
@@ -42,6 +42,8 @@ class MetaStateMachine:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
+        self.on_access_changed: Callable[[AccessChange], None] | None = None
+        """Called with each change of users or roles that an entry has put into effect."""
         self.reload()
 
     def reload(self) -> None:
@@ -74,8 +76,20 @@ class MetaStateMachine:
         self._engine.write(batch)
         self.applied_index = applied_index
         changed = cluster_map is not self.map
-        self.map, self.access = cluster_map, access
+        before, self.map, self.access = self.access, cluster_map, access
+        if access is not before:
+            self._report_changes(before, entries)
         return changed
+
+    def _report_changes(self, access: Access, entries: Sequence[Entry]) -> None:
+        """Reports the changes that the applied `entries` have made to `access`."""
+        report = self.on_access_changed
+        for entry in entries:
+            if report is not None and _is_command(entry) and is_access_change(entry.data):
+                change = decode_access_change(entry.data)
+                before, access = access, access.with_change(change)
+                if access is not before:
+                    report(change)
 
     def preview(self, entries: Iterable[Entry]) -> tuple[ClusterMap | None, Access]:
         """Returns the cluster map and the users as they would be after `entries`, without applying
@@ -86,7 +100,7 @@ class MetaStateMachine:
             if entry.index != applied_index + 1:
                 raise InvariantViolation(f"meta entry {entry.index} applied after {applied_index}")
             applied_index = entry.index
-            if not entry.data or entry.kind is not EntryKind.NORMAL or is_mark(entry):
+            if not _is_command(entry):
                 continue
             if is_access_change(entry.data):
                 access = _apply_access_change(access, entry)
@@ -108,6 +122,10 @@ class MetaStateMachine:
 
     def _key(self, keyspace: Keyspace) -> bytes:
         return keyspace_prefix(META_GROUP, self._generation, keyspace)
+
+
+def _is_command(entry: Entry) -> bool:
+    return bool(entry.data) and entry.kind is EntryKind.NORMAL and not is_mark(entry)
 
 
 def _apply_command(cluster_map: ClusterMap | None, entry: Entry) -> ClusterMap | None:

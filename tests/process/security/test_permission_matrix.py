@@ -74,6 +74,7 @@ KEYS: Final[dict[str, tuple[dict[str, Any], frozenset[str]]]] = {
 }
 """For each RPC on keys: a request, and the callers that are allowed."""
 BY_NEED: Final[dict[RequiredCaller, frozenset[str]]] = {
+    RequiredCaller.ANYBODY: frozenset({*ROLES, "node", "passed on"}),
     RequiredCaller.USER: frozenset({*ROLES, "node", "passed on"}),
     RequiredCaller.READ_ALL: frozenset({"auditor"}),
     RequiredCaller.RESTORE: frozenset({"admin", "node"}),
@@ -100,6 +101,8 @@ def expected(path: str, caller: str) -> Code | None:
     """Returns the code with which the call must be refused, or None if it is allowed."""
     if caller in UNCONNECTED:
         return LOST
+    if caller == "nobody" and REQUIRED_CALLERS[path] is RequiredCaller.ANYBODY:
+        return None
     if caller in STRANGERS and path != ROUNDS:  # which no token can open
         return Code.UNAUTHENTICATED
     name = path.rpartition("/")[2]

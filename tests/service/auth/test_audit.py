@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from types import SimpleNamespace
 
@@ -27,7 +27,8 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimpleNamespace]:
     time = SimpleNamespace(now_s=0.0, monotonic=lambda: time.now_s)
     monkeypatch.setattr(audit, "time", time)
     monkeypatch.setattr(audit, "_repeats", OrderedDict())
-    monkeypatch.setattr(audit, "_log", structlog.get_logger())
+    monkeypatch.setattr(audit, "_distinct", Counter())
+    monkeypatch.setattr(audit, "_log", audit.new_logger())
     configuration = structlog.get_config()
     structlog.reset_defaults()
     yield time

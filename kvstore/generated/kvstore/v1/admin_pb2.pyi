@@ -49,6 +49,22 @@ SCRUB_OUTCOME_PARTIAL: ScrubOutcome
 SCRUB_OUTCOME_DIVERGED: ScrubOutcome
 SCRUB_OUTCOME_UNDECIDED: ScrubOutcome
 
+class GetRightsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetRightsResponse(_message.Message):
+    __slots__ = ("needs_login", "read_prefixes", "write_prefixes", "is_admin")
+    NEEDS_LOGIN_FIELD_NUMBER: _ClassVar[int]
+    READ_PREFIXES_FIELD_NUMBER: _ClassVar[int]
+    WRITE_PREFIXES_FIELD_NUMBER: _ClassVar[int]
+    IS_ADMIN_FIELD_NUMBER: _ClassVar[int]
+    needs_login: bool
+    read_prefixes: _containers.RepeatedScalarFieldContainer[bytes]
+    write_prefixes: _containers.RepeatedScalarFieldContainer[bytes]
+    is_admin: bool
+    def __init__(self, needs_login: bool = ..., read_prefixes: _Optional[_Iterable[bytes]] = ..., write_prefixes: _Optional[_Iterable[bytes]] = ..., is_admin: bool = ...) -> None: ...
+
 class HotKeysRequest(_message.Message):
     __slots__ = ("by",)
     BY_FIELD_NUMBER: _ClassVar[int]

@@ -114,6 +114,11 @@ class AdminStub(object):
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.ChangeAccessRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.ChangeAccessResponse.FromString,
                 _registered_method=True)
+        self.GetRights = channel.unary_unary(
+                '/kvstore.v1.Admin/GetRights',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.GetRightsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.GetRightsResponse.FromString,
+                _registered_method=True)
 
 
 class AdminServicer(object):
@@ -246,6 +251,14 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetRights(self, request, context):
+        """Returns what the caller may do, so that a program can check before it acts, without a refusal
+        in the audit log. Any node accepts the call, also from a caller without a login.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AdminServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -328,6 +341,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ChangeAccess,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.ChangeAccessRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.ChangeAccessResponse.SerializeToString,
+            ),
+            'GetRights': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRights,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.GetRightsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.GetRightsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -762,6 +780,33 @@ class Admin(object):
             '/kvstore.v1.Admin/ChangeAccess',
             kvstore_dot_v1_dot_admin__pb2.ChangeAccessRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.ChangeAccessResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRights(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/GetRights',
+            kvstore_dot_v1_dot_admin__pb2.GetRightsRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.GetRightsResponse.FromString,
             options,
             channel_credentials,
             insecure,
