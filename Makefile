@@ -51,7 +51,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools slow-list long-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -122,8 +122,16 @@ test-changed: check ## Run make check, and the tests of the packages changed sin
 		echo "tests for the changes since $(BASE): $${tests:-none}"; \
 		test -z "$$tests" || $(PYTEST) --numprocesses 4 -m 'not nightly and not chaos' $$tests || test $$? = 5
 
-test-slow: $(READY_DEV) ## Run the other tests of the product, with a sample of each campaign (35 minutes)
-	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not nightly and not chaos'
+test-slow: test-no-clock test-real-clock ## Run the other tests of the product, with a sample of each campaign (35 minutes)
+
+SLOW := slow and not nightly and not chaos
+test-no-clock: $(READY_DEV) ## Run the part of test-slow that is pure or simulated (7 minutes)
+	$(PYTEST) --numprocesses 2 $(WITHOUT_TOOLS) -m '$(SLOW) and no_clock'
+
+# Each file runs in one worker, so that its tests share one cluster.
+test-real-clock: $(READY_DEV) ## Run the rest of test-slow, mostly on real nodes (20 minutes)
+	$(PYTEST) --numprocesses 5 --dist loadfile --no-loadscope-reorder --longest-first \
+		$(WITHOUT_TOOLS) -m '$(SLOW) and not no_clock'
 
 test-nightly: $(READY_DEV) ## Run the rest of the campaigns in tests/nightly.toml (20 minutes)
 	$(PYTEST) --numprocesses 4 -m 'nightly and not chaos'
@@ -133,6 +141,11 @@ test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge, the mutants an
 
 slow-list: $(READY_DEV) ## Time the tests on an otherwise idle machine, and update tests/slow.txt (10 minutes)
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'not process and not chaos' --record-slow
+
+long-list: ## Update tests/long_files.txt from the times of the last .ci/run
+	grep -q . build/ci/times
+	awk '{sub(/::.*/, "", $$3); s[$$3] += $$2} END {for (f in s) if (s[f] >= 60) print s[f], f}' build/ci/times | \
+		sort -rn | cut -d ' ' -f 2 | xargs grep -lE 'mark\.process|^async def test' >tests/long_files.txt
 
 # Run as root, so that the tests can fill disks. These variables set the length:
 #   KVSTORE_CHAOS_ROUNDS   runs of kvstore chaos, two minutes each (10)
@@ -206,13 +219,12 @@ wheel: $(VENV)/pyvenv.cfg ## Build the release wheel, compiled by mypyc (5 minut
 	rm -rf dist
 	tools/build_wheel.sh dist $(BIN)/python
 
-# An environment with the compiled wheel. Commands run in its directory, because at the top of the
+# An environment with the compiled wheel, and the packages of .venv. Commands run in its directory, because at the top of the
 # checkout kvstore/ would shadow the installed package.
 $(COMPILED_READY): pyproject.toml $(SOURCES) $(VENV)/pyvenv.cfg | $(READY_DEV)
 	rm -rf $(COMPILED)
 	tools/build_wheel.sh $(COMPILED)/dist $(BIN)/python
-	$(BIN)/python -m venv $(COMPILED)/venv
-	$(COMPILED_PYTHON) -m pip install --quiet --no-compile "$$(ls $(COMPILED)/dist/*.whl)[dev]"
+	$(BIN)/python tools/layer_environment.py $(COMPILED)/venv $(COMPILED)/dist/*.whl
 	ln -s ../../benchmarks ../../docs ../../examples ../../monitoring $(COMPILED)
 	@touch $@
 

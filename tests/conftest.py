@@ -23,7 +23,7 @@ from kvstore.local import LocalCluster, plan
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.system import machine
 from tests.compat import released
-from tests.support import nightly_tests, slow_tests, warm_nodes
+from tests.support import cpu_times, nightly_tests, schedule, slow_tests, warm_nodes
 from tests.support.solo_time import SoloLoop
 
 # A shell makes its background jobs ignore SIGINT, and the commands under test would inherit that.
@@ -49,6 +49,7 @@ class Finished:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--record-slow", action="store_true", help="update tests/slow.txt")
+    parser.addoption("--longest-first", action="store_true", help="see tests/long_files.txt")
     parser.addoption(
         "--without-large-packages",
         action="store_true",
@@ -65,6 +66,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "nightly: part of `make test-nightly`; see nightly.toml")
     if config.getoption("--record-slow") and "PYTEST_XDIST_WORKER" not in os.environ:
         config.pluginmanager.register(slow_tests.Recorder())
+    config.pluginmanager.register(schedule)
+    cpu_times.register(config)
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m deselects

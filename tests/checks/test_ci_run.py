@@ -75,7 +75,7 @@ def test_the_workflows_run_every_stage_and_each_target_exists(tree: Path) -> Non
 def test_a_failure_does_not_stop_later_stages_and_skipped_tests_are_counted(tree: Path) -> None:
     script = """case $1 in
     test) echo '1 failed, 80 passed, 2 skipped in 70.10s (0:01:10)'; exit 2;;
-    test-slow) echo '7 skipped keys'; echo '1 skipped in 0.1s'; echo '10 skipped in 1.00s';;
+    test-real-clock) echo '7 skipped keys'; echo '1 skipped in 0.1s'; echo '10 skipped in 1.00s';;
     esac"""
     fake(tree, "bin/make", script)
     code, _, summary = run(tree, "quick", "slow", "demo")
@@ -84,14 +84,38 @@ def test_a_failure_does_not_stop_later_stages_and_skipped_tests_are_counted(tree
 
 
 @pytest.mark.skipif(not shutil.which("setsid"), reason="needs setsid")
-@pytest.mark.parametrize(("code", "result", "runs"), [(0, "passed", 1), (1, "FAILED", 2)])
-def test_the_models_run_in_the_background_and_again_if_they_fail(tree, code, result, runs):
+@pytest.mark.parametrize(("code", "result"), [(0, "passed"), (1, "FAILED")])
+def test_the_models_run_in_the_background(tree, code, result):
     fake(tree, "tests/docker/compose_check.sh", "until test -e runs; do sleep 0.01; done")
     fake(tree, "bin/make", f"test $1 != models || {{ echo searched | tee -a runs; exit {code}; }}")
     exit_code, output, summary = run(tree)
     assert (exit_code, summary["models"]) == (code, (result, 0))
-    assert "== models\nsearched\n" in output
-    assert (tree / "runs").read_text() == "searched\n" * runs
+    assert "models | searched\n" in output
+    assert (tree / "runs").read_text() == "searched\n"
+
+
+def test_work_without_a_clock_runs_beside_the_other_tests_at_the_lowest_priority(tree):
+    script = """touch $1.began; echo "$1 has niceness $(nice)"
+    test $1 != test-no-clock || until test -e test-real-clock.began; do sleep 0.01; done"""
+    fake(tree, "bin/make", script)
+    niceness = dict(re.findall(r"(\S+) has niceness (\d+)", run(tree)[1]))
+    for target in ("check", "models", "quick-wheel", "test-no-clock"):
+        assert niceness[target] == "19"
+    for target in ("test", "test-real-clock", "test-tools", "test-upgrade", "test-wheel"):
+        assert niceness[target] == str(os.nice(0))
+
+
+def test_a_stage_fails_if_either_of_its_parts_fails(tree):
+    for target in ("test-no-clock", "test-real-clock"):
+        fake(tree, "bin/make", f"test $1 != {target}")
+        assert run(tree, "slow")[::2] == (1, {"programs": ("passed", 0), "slow": ("FAILED", 0)})
+
+
+def test_a_run_ends_with_its_times_and_its_costliest_tests(tree):
+    fake(tree, "bin/make", 'for n in $(seq 30); do echo "$n.00 1.00 test_$n"; done >>$TEST_TIMES')
+    output = run(tree, "quick")[1]
+    assert re.findall(r"test_(\d+)", output) == [str(number) for number in range(30, 10, -1)]
+    assert re.search(r"wall time \d+ s, CPU time \d+ s: \d+ cores were \d+% busy", output)
 
 
 @pytest.mark.parametrize("installs", [True, False])

@@ -32,20 +32,30 @@ class Server(ExitStack):
         return self._clients[number]
 
     def contents(self, number: int = 0) -> dict[bytes, Any]:
+        """Returns each key's value, and whether it has a TTL. Thousands of strings take only a few
+        round trips, each of which is slow on a busy machine."""
         client = self.db(number)
-        return {name: _value(client, name) for name in client.scan_iter(count=1000)}
+        names = list(client.scan_iter(count=1000))
+        pipeline = client.pipeline(transaction=False)
+        for name in names:
+            pipeline.type(name).ttl(name).mget(name)
+        replies = pipeline.execute()
+        rows = zip(names, replies[::3], replies[1::3], replies[2::3], strict=True)
+        return {
+            name: (string if kind == b"string" else _collection(client, name, kind), ttl > 0)
+            for name, kind, ttl, (string,) in rows
+        }
 
 
-def _value(client: Redis, name: bytes) -> Any:
+def _collection(client: Redis, name: bytes, kind: bytes) -> Any:
     readers = {
-        b"string": lambda: client.get(name),
         b"hash": lambda: client.hgetall(name),
         b"set": lambda: client.smembers(name),
         b"list": lambda: client.lrange(name, 0, -1),
         b"zset": lambda: client.zrange(name, 0, -1, withscores=True),
         b"stream": lambda: _stream(client, name),
     }
-    return readers[client.type(name)](), client.ttl(name) > 0
+    return readers[kind]()
 
 
 def _stream(client: Redis, name: bytes) -> Any:

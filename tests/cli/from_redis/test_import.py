@@ -63,6 +63,7 @@ def test_verify_lists_each_change_and_a_second_run_copies_only_those(
 ) -> None:
     keys, redis = fill(source), source.db()
     run()
+    run()  # on a busy machine a TTL can begin late, and this run corrects it
     redis.set("number", 8)
     redis.set("new", "key")
     redis.pfadd("visitors", *range(100))

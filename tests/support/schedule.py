@@ -1,0 +1,71 @@
+"""A pytest plugin that tells tests with a real clock from others, for `.ci/run` to overlap them.
+
+A test with the marker `no_clock` is pure, or runs in virtual time. It passes however rarely it gets
+a core, so it can run at the lowest priority. Any other test counts as one with a real clock.
+"""
+
+from __future__ import annotations
+
+import inspect
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.support.solo_time import unstalled_s
+
+TESTS = Path(__file__).parents[1]
+LONG_FILES = TESTS / "long_files.txt"
+"""The files whose tests with a real clock take longest, in descending order."""
+_FOLDERS_WITHOUT_CLOCK = tuple(
+    f"tests/{name}/"
+    for name in (
+        "cluster",
+        "codec",
+        "commitlog",
+        "control",
+        "costs",
+        "datatools/mirror",
+        "replica",
+        "simulation",
+        "storage/apply",
+        "storage/state",
+    )
+)
+_MODULES_THAT_WAIT = {"socket", "subprocess", "threading", "time"}
+
+
+def needs_no_clock(item: pytest.Function) -> bool:
+    """Whether the test is in a folder of pure or simulated tests, and shows no sign of waiting."""
+    return (
+        item.nodeid.startswith(_FOLDERS_WITHOUT_CLOCK)
+        and not any(mark.name in ("process", "chaos") for mark in item.iter_markers())
+        and not inspect.iscoroutinefunction(item.function)
+        and _MODULES_THAT_WAIT.isdisjoint(vars(item.module))
+    )
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m deselects
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    for item in filter(needs_no_clock, items):
+        item.add_marker("no_clock")
+    if config.getoption("--longest-first"):
+        ranks = {file: rank for rank, file in enumerate(LONG_FILES.read_text().split())}
+        items.sort(key=lambda item: ranks.get(item.nodeid.partition("::")[0], len(ranks)))
+
+
+@pytest.hookimpl(wrapper=True, optionalhook=True)
+def pytest_timeout_set_timer(item: pytest.Item, settings):
+    """The timeout of a test without a clock does not count its waits for a core."""
+    is_set = yield
+    expire, end_s = signal.getsignal(signal.SIGALRM), unstalled_s() + settings.timeout
+
+    def expire_or_extend(*alarm: object) -> None:
+        if (left_s := end_s - unstalled_s()) > 0.001:
+            signal.setitimer(signal.ITIMER_REAL, left_s)
+        else:
+            expire(*alarm)
+
+    if item.get_closest_marker("no_clock") and callable(expire):
+        signal.signal(signal.SIGALRM, expire_or_extend)
+    return is_set
