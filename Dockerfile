@@ -14,19 +14,26 @@ ARG PIP_CERT
 ARG PIP_TRUSTED_HOST
 
 WORKDIR /src
-COPY pyproject.toml README.md LICENSE ./
+# The dependencies come first, so that a change of the source does not install them again. The
+# virtual environment has no pip, because installing it would only slow down the build.
+COPY pyproject.toml ./
+RUN python -c 'import tomllib; project = tomllib.load(open("pyproject.toml", "rb"))["project"]; \
+extras = [project["optional-dependencies"][name] for name in ("http", "redis", "s3", "telemetry")]; \
+print(*sum(extras, project["dependencies"]), sep="\n")' >/requirements.txt \
+    && python -m venv --without-pip /opt/kvstore \
+    && pip --python /opt/kvstore/bin/python install --no-cache-dir --requirement /requirements.txt
+
+COPY README.md LICENSE ./
 COPY tools/build_wheel.sh tools/
 COPY cluster cluster
 COPY kvstore kvstore
-# The virtual environment has no pip, because installing it would only slow down the build.
 RUN case "$KVSTORE_FORM" in \
     interpreted) package=. ;; \
     compiled) python -m venv /opt/build && /opt/build/bin/pip install --no-cache-dir build \
         && tools/build_wheel.sh /dist /opt/build/bin/python && package=$(ls /dist/*.whl) ;; \
     *) echo "KVSTORE_FORM is $KVSTORE_FORM; it must be interpreted or compiled" >&2; exit 2 ;; \
     esac \
-    && python -m venv --without-pip /opt/kvstore \
-    && pip --python /opt/kvstore/bin/python install --no-cache-dir "$package[http,redis,s3,telemetry]"
+    && pip --python /opt/kvstore/bin/python install --no-cache-dir --no-deps "$package"
 
 # This image includes tzdata, which TZ needs.
 FROM python:3.11-slim
