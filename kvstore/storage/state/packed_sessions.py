@@ -75,6 +75,10 @@ class PackedSessions:
         """The largest number of results in any session."""
         return max(Counter([row[0] for row in _ROW.iter_unpack(self._rows)]).values(), default=0)
 
+    def lowest_sequences(self) -> dict[bytes, int]:
+        """Returns `Session.lowest` by client."""
+        return {row[0]: row[2] for row in _ROW.iter_unpack(self._rows)}
+
     def add(self, client: bytes, session: Session) -> None:
         """Adds a session that has at least one result, in the order of `last_index`."""
         at = len(self._rows)

@@ -92,6 +92,11 @@ class SessionTable:
         """The largest number of results in any session. Scans all sessions, so only for checks."""
         return max([self._packed.results_max, *[len(each.kept) for each in self._recent.values()]])
 
+    def lowest_sequences(self) -> dict[bytes, int]:
+        """Returns the lowest sequence that each client may still use. Only for checks."""
+        recent = {client: each.lowest for client, each in self._recent.items()}
+        return self._packed.lowest_sequences() | recent
+
     # --- a batch
 
     def commit(self) -> None:

@@ -137,7 +137,7 @@ async def test_a_scan_with_a_limit_conflicts_only_up_to_its_last_key(
 ) -> None:
     await table.kv.put_many({"q/2": "", "q/4": "", "q/6": ""})
     before, behind = ("q/5", "q/3") if reverse else ("q/3", "q/5")
-    for key, is_harmless in ((behind, True), (before, False)):
+    for key, is_harmless in ((behind, True), ("q/4", False), (before, False)):
         txn = await table.begin()
         assert (await txn.scan(prefix="q/", limit=2, reverse=reverse))[-1] == (b"q/4", b"")
         await table.kv.put(key, "")

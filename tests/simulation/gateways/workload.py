@@ -31,6 +31,8 @@ THEMES = {
 letters."""
 _BLOCKING = ("BLPOP", "BLMOVE", "BZPOPMIN")
 _NOT_APPLIED = ("-TRYAGAIN", "-LOADING TRYAGAIN")
+_TOO_LARGE = "SETRANGE a:large 100000000 1"
+"""Exceeds the limit on values, which rolls back its whole MULTI."""
 _CLOCK_ROUNDING_S = 0.005
 
 
@@ -75,7 +77,8 @@ class Workload:
                 case "pipeline":
                     await client.send(*self.lines())
                 case "multi":
-                    await client.send("MULTI", *self.lines(), "EXEC")
+                    too_large = [self.line(_TOO_LARGE)] * (self.random.random() < 0.15)
+                    await client.send("MULTI", *self.lines(), *too_large, "EXEC")
                 case "watch":
                     await self._watch_and_exec(client)
 
@@ -86,7 +89,8 @@ class Workload:
         for _ in range(self.random.randint(0, 2)):
             await self._pause()
             template = self.random.choice((self.templates[0], self.templates[0], None, "WATCH a"))
-            await client.send(self.line(template, keys[0]))
+            pipelined = [self.line(self.templates[0])] * (self.random.random() < 0.5)
+            await client.send(self.line(template, keys[0]), *pipelined)
         await self._pause()
         await client.send("MULTI", self.line(key=keys[0]), self.line(), "EXEC")
         client.watch = None
@@ -154,6 +158,8 @@ def _effect(model, request, reply):
     if len(request.lines) == 1:
         return model.command(*request.lines, _comparable(*request.lines, reply), request.watch)
     lines = request.lines[1:-1]
+    if lines[-1].startswith("SETRANGE"):
+        return lambda _state: {} if str(reply).startswith(("-ERR", UNKNOWN)) else None
     if isinstance(reply, list):
         reply = [_comparable(*each) for each in zip(lines, reply, strict=True)]
     return model.multi(lines, reply, request.watch)

@@ -7,6 +7,7 @@ The model has the value of each key, the TTL under `(TTL, key)`, and the highest
 
 from __future__ import annotations
 
+import asyncio
 from math import inf
 
 import pytest
@@ -42,6 +43,11 @@ class Call:
         text = f"{self._text} -> {result}"
         self.episode.log(text)
         self.steps = [Step(text, self._start_s, self.episode.cluster.now_s, e) for e in effects]
+
+    def start_again(self, text):
+        """What the call reports from now on has happened after this moment."""
+        self._start_s = self.episode.cluster.now_s
+        self.begin(text)
 
     def end_in_doubt(self):
         self.episode.log(f"{self._text} -> OutcomeUnknown")
@@ -129,6 +135,41 @@ async def snapshot(call):
     async with call.kv.snapshot() as then:
         seen = call.seen(await then.get_many(call.keys))
     call.end(seen, sees(seen))
+
+
+async def snapshot_twice(call):
+    """A snapshot stays the same, whatever happens between its reads."""
+    call.begin("of all keys")
+    async with call.kv.snapshot() as then:
+        seen = call.seen(await then.get_many(call.keys))
+        await asyncio.sleep(call.random.choice((0.001, 0.05, 0.5)))
+        later = call.seen([row async for row in then.scan()])
+    call.end(f"{seen}, and later {later}", sees(seen), sees(later))
+    assert later == seen
+
+
+async def resume_first_scan(call):
+    """Interrupts the initial scan of a watch. The copy is current once that scan has ended."""
+    call.begin(f"after {(wanted := call.random.randint(1, 2))} keys")
+    copy = {}
+    async with call.kv.snapshot_and_watch() as changes:
+        while len(copy) < wanted and await _copy_a_change(changes, copy):
+            pass
+    if not changes.is_in_snapshot:
+        return
+    await asyncio.sleep(call.random.choice((0.001, 0.01)))
+    call.start_again(f"with {copy}")
+    async with call.kv.watch(cursor=changes.cursor) as changes:
+        while await _copy_a_change(changes, copy):
+            pass
+    seen = call.seen(copy)
+    call.end(seen, *[sees({key: value}) for key, value in seen.items()])
+
+
+async def _copy_a_change(changes, copy):
+    """Returns whether the initial scan goes on."""
+    copy.update({each.key: each.value for each in await changes.take(1, wait_s=0.01)})
+    return changes.is_in_snapshot
 
 
 # --- writes of one key
@@ -259,11 +300,28 @@ async def compare_and_reject(call):
 
 async def read_and_reject(call):
     """Reads a key, and deletes another at a revision that it never has."""
-    (key, read), seen, retries = call.keys_apart(), {}, call.random.random() < 0.5
-    call.begin(f"{read}, {key} in `{'run' if retries else 'begin'}`")
+
+    async def read(txn, key):
+        return {key: await txn.get(key)}
+
+    await _reject_after(call, read)
+
+
+async def scan_and_reject(call):
+    """Reads the range of one partition, and deletes a key at a revision that it never has."""
+
+    async def read(txn, key):
+        return call.seen(await txn.scan(prefix=_tag(key)), _tag(key))
+
+    await _reject_after(call, read)
+
+
+async def _reject_after(call, read):
+    (key, read_key), seen, retries = call.keys_apart(), {}, call.random.random() < 0.5
+    call.begin(f"{read_key}, {key} in `{'run' if retries else 'begin'}`")
 
     async def attempt(txn):
-        seen[read] = await txn.get(read)
+        seen.update(await read(txn, read_key))
         txn.do(_rejected(key))
 
     async def attempt_once():
@@ -302,6 +360,18 @@ class _Aborted(Exception):
 
 
 # --- fences
+
+
+async def abandon_lock(call):
+    """Stops renewing a lock, and must know that it is lost by the time its key is gone."""
+    call.begin(name := f"{_tag(call.key())}lock{call.value().decode()}")
+    async with call.kv.lock(name, ttl=1.5) as lock:
+        await asyncio.sleep(1)  # a renewal ends meanwhile
+        lock._renewer.cancel()
+        while await call.kv.exists(name):
+            await asyncio.sleep(0.1)
+        assert lock.is_lost
+    call.end("lost")
 
 
 async def fenced_put(call):

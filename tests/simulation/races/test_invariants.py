@@ -74,6 +74,19 @@ def test_s2_a_snapshot_has_exactly_the_committed_transactions(seed):
     search(seed, c.write_two, c.snapshot, episodes=30, calls=3, replicas=3)
 
 
+def test_a_snapshot_stays_the_same_while_transactions_lock_its_expired_keys(seed):
+    options = {"faults": [f.stalled_caller], "create": c.put_with_ttl}
+    search(seed, c.scan_and_write, c.snapshot_twice, episodes=25, calls=6, **options)
+
+
+def test_a_watch_misses_no_change_during_its_first_scan(seed):
+    search(seed, c.resume_first_scan, c.put, c.delete, episodes=30)
+
+
+def test_a_holder_knows_that_its_lock_is_lost_before_the_key_expires(seed):
+    search(seed, c.abandon_lock, c.abandon_lock, episodes=15, calls=5, faults=[f.stalled_caller])
+
+
 def test_x2_an_expired_key_does_not_come_back_under_a_lock(seed):
     others, faults = (c.scan_and_write, c.get_all, c.scan_partition), [f.late_message]
     search(seed, c.read_and_write, *others, episodes=40, faults=faults, create=c.put_with_ttl)
@@ -92,7 +105,9 @@ def test_f1_a_rejected_transaction_fences_nobody(seed):
     search(seed, c.fenced_and_reject, c.fenced_put, c.fenced_write_two, episodes=10, calls=4)
 
 
-@pytest.mark.parametrize("rejected", [c.compare_and_reject, c.read_and_reject, c.read_and_raise])
+@pytest.mark.parametrize(
+    "rejected", [c.compare_and_reject, c.read_and_reject, c.scan_and_reject, c.read_and_raise]
+)
 def test_a_rejection_holds_at_one_moment_with_the_reads_of_its_transaction(seed, rejected):
     search(seed, rejected, c.flip_all, episodes=50, calls=4)
 

@@ -41,7 +41,7 @@ class StateMachineSafety(ReplicaChecker):
     def __init__(self) -> None:
         self._applied: dict[GroupId, dict[Index, tuple[Term, int, int]]] = {}
         """By group and index: the term, kind and hash of the entry that was applied there."""
-        self._fingerprints: dict[GroupId, dict[Index, tuple[int, MemberId]]] = {}
+        self._fingerprints: dict[tuple[GroupId, str], dict[Index, tuple[object, MemberId]]] = {}
         self._last_fingerprint: dict[tuple[MemberId, GroupId], Index] = {}
         self._nodes: dict[ReplicaId, ObservedNode] = {}
 
@@ -90,14 +90,22 @@ class StateMachineSafety(ReplicaChecker):
         watched = self._nodes.get(replica_of(node))
         if watched is not None and watched.is_damaged(group):
             return
-        known = self._fingerprints.setdefault(group, {})
-        index, found = state.applied_index, fingerprint(state)
+        self._compare("states", fingerprint(state), node, group, state.applied_index)
+        if (sessions := state.loaded_sessions) is not None:
+            # These bounds are in memory, so a restart could lower them without changing a byte.
+            bounds = sessions.forgotten_through, sessions.lowest_sequences()
+            self._compare("sessions", bounds, node, group, state.applied_index)
+
+    def _compare(
+        self, part: str, found: object, node: MemberId, group: GroupId, index: Index
+    ) -> None:
+        known = self._fingerprints.setdefault((group, part), {})
         other, where = known.setdefault(index, (found, node))
         if other != found:
             raise Violation(
                 "state machine safety",
                 f"replicas {where} and {node} of group {group} have applied all up to {index}, and"
-                " their states differ",
+                f" their {part} differ",
             )
         if len(known) > _FINGERPRINTS_KEPT:
             del known[min(known)]
