@@ -44,6 +44,12 @@ def test_a_path_is_decoded_once_and_as_bytes(http: Http, kv: Client) -> None:
     assert list(kv.scan_keys()) == [b"a+b/%41\xff\n"]
 
 
+def test_a_get_sees_the_latest_write_of_another_client(http: Http, kv: Client) -> None:
+    for value in (b"1", b"2", b"3"):
+        kv.put("latest", value)
+        assert http("GET", "/v1/kv/latest").body == value
+
+
 def test_a_put_sets_or_removes_the_ttl(http: Http, kv: Client) -> None:
     http("PUT", "/v1/kv/a?ttl=900.5", b"1")
     assert 600 < kv.ttl("a") <= 900.5

@@ -88,6 +88,15 @@ def test_a_write_takes_one_call_and_an_idle_client_makes_few(
     assert batches_of_a_write(writer) == 1
 
 
+def test_an_idle_client_asks_for_news_about_once_a_minute(stage: Stage) -> None:
+    writer = stage.program()
+    writer.run(writer.kv.put("key", ""))
+    stage.wait(200)  # long after the interval has stopped growing
+    writer.sent.clear()
+    stage.wait(61)
+    assert 1 <= len(writer.sent) <= 2
+
+
 def test_a_client_that_is_dropped_unclosed_stops_refreshing(stage: Stage) -> None:
     writer = stage.program()
     writer.run(writer.kv.put("key", ""))

@@ -102,6 +102,7 @@ def planted(mutant: Mutant) -> Iterator[Path]:
         # *.pyc.* is bytecode that another process is writing, and is about to rename.
         skipped = shutil.ignore_patterns(".*", "build", "dist", "*.pyc.*")
         shutil.copytree(ROOT, tree, symlinks=True, ignore=skipped)
+        (tree / "build").symlink_to(ROOT / "build")  # programs without which some tests skip
         path, text = mutate(mutant, read_sources(tree))
         path.write_text(text)
         yield tree

@@ -187,7 +187,7 @@ async def test_waiting_ends_when_another_cluster_takes_the_addresses(
     await until(lambda: bool(long_polls(cluster)))
     replace(cluster)
     with pytest.raises(ClusterReplaced, match="another has replaced cluster fake-cluster"):
-        await waiting
+        await asyncio.wait_for(waiting, 20)
 
 
 @pytest.mark.usefixtures("impatient")

@@ -68,7 +68,7 @@ class Stream:
 
     async def end(self) -> tuple[grpc.StatusCode, str]:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
-            await self.changes(1 << 60)
+            await asyncio.wait_for(self.changes(1 << 60), 20)
         return caught.value.code(), caught.value.details() or ""
 
 

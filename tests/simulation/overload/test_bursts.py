@@ -13,6 +13,7 @@ from tests.simulation.overload.load import (
     FEW_CALLERS,
     TIMEOUT_S,
     a_load,
+    listing_at_leaders,
     on_both_listing_paths,
 )
 
@@ -51,6 +52,14 @@ def test_a_single_client_refuses_the_listings_that_would_expire_in_its_own_queue
         load.limit()
         capacity = load.repeat(CALLS[kind], FEW_CALLERS, 3)
         assert load.offer(CALLS[kind], 3 * capacity, 14) >= 0.7 * capacity
+
+
+def test_a_listing_behind_too_many_others_of_its_client_is_refused_at_once():
+    with a_load(1) as load:
+        load.limit()
+        load.offer(listing_at_leaders, 1500, 3)
+        refused = [each for each in load.calls if "overloaded" in str(each.error)]
+        assert any(each.ended_s == each.began_s for each in refused)
 
 
 @pytest.mark.parametrize("clients", ["shared", "own"])

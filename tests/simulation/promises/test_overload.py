@@ -44,3 +44,16 @@ def test_single_calls_and_the_holder_of_a_lock_need_no_ticket(overload):
 
     program.run(single_calls(program.kv))
     assert_refused(program, update(program.kv))
+
+
+def test_a_transaction_needs_one_ticket_for_all_its_reads(overload):
+    program = overload.begin(tickets=1)
+
+    async def copy_slowly(txn):
+        value = await txn.get(KEY)
+        await asyncio.sleep(1)
+        await txn.get(OTHER)
+        txn.put(OTHER, value)
+
+    program.run(program.kv.run(copy_slowly))
+    assert program.run(program.kv.get(OTHER)) == b"old"
