@@ -146,7 +146,7 @@ def test_a_second_backup_or_another_cluster_is_refused(command, at_source, at_ta
         assert second.code == 3, "a supervisor should try again"
     files = sorted(folder.rglob("*"))
     other = command("backup", "--continuous", str(folder), *at_target)
-    assert "may be the last copy of its data" in error_line(other)
+    assert (other.code, "may be the last copy of its data" in error_line(other)) == (2, True)
     assert sorted(folder.rglob("*")) == files
 
 

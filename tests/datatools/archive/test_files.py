@@ -21,8 +21,10 @@ from kvstore.codec.record import decode_record, encode_record
 from kvstore.datatools.archive import names
 from kvstore.datatools.archive.head import HEAD, Head
 from kvstore.datatools.archive.names import Base, Cause, Increment, Interruption
+from kvstore.datatools.archive.recorder import Schedule
 from kvstore.datatools.archive.retention import Ages, delete_before, oldest_needed_base
 from kvstore.datatools.archive.store import DirectoryStore
+from kvstore.datatools.archive.tail import Tail
 from kvstore.datatools.archive.timeline import Period, Timeline
 from kvstore.durable import atomic_write
 from kvstore.errors import ConfigurationError, CorruptionError
@@ -129,6 +131,13 @@ def test_a_time_in_a_gap_is_refused_and_the_times_around_it_are_restored(archive
     assert archive.state_at(3) == {b"key": b"after"}
     with pytest.raises(ConfigurationError, match="the backup did not run"):
         archive.state_at(2.5)
+
+
+@pytest.mark.parametrize(("interval_s", "pause_ms"), [(1, 10_000), (60, 180_000)])
+def test_a_pause_is_a_gap_beyond_10_s_and_three_intervals(interval_s, pause_ms):
+    tail, stall_ms = Tail(broken_by=None, confirmed_ms=1000), Schedule(interval_s, 3600).stall_ms
+    short, long = (tail.next_increment(at + pause_ms, 0, stall_ms, 0) for at in (1000, 1001))
+    assert (short.interruption, long.interruption) == (None, (Cause.STALL, 1000))
 
 
 def test_an_increment_of_another_history_is_neither_applied_nor_listed(command, archive, tmp_path):

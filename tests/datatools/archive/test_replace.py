@@ -127,6 +127,13 @@ def test_ttls_are_put_back_unless_the_key_was_not_written_since(restore, source,
     assert b"app/untouched" not in dict(writes)
 
 
+def test_a_lock_from_before_the_restore_keeps_its_fence(restore, source):
+    run = restore()
+    with source.lock("lock", ttl=600) as lock:
+        assert run("--prefix=app/", "--replace", "--yes").code == 0
+        source.put("app/fenced", "1", fence=lock.fence)
+
+
 def test_old_messages_are_not_published_again(restore, source):
     data = [b"chat/{channels}/news", b"redis/0/{channels}/news", b"redis/lasting"]
     for key in data:

@@ -95,6 +95,12 @@ def test_only_the_version_that_was_read_is_replaced(bucket, tag_form):
     assert bucket.objects == {"shop/head": b"2"}
 
 
+def test_an_empty_bucket_that_would_list_unsorted_is_refused(bucket):
+    bucket.sorts = False
+    with S3Store(URL) as store, pytest.raises(ConfigurationError, match="in order"):
+        store.probe_listing()
+
+
 def test_aws_region_takes_precedence_as_in_the_aws_cli(bucket, monkeypatch):
     monkeypatch.setenv("AWS_DEFAULT_REGION", "us-west-1")
     for region in ("us-west-1", "eu-north-1"):

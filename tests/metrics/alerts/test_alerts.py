@@ -20,6 +20,7 @@ from tests.support.waiting import block_until
 
 DEPEND_ON_THE_MACHINE = {
     "kvstore_disk_free_bytes": 100 << 30,
+    "kvstore_disk_reserve_bytes": 128 << 20,
     "kvstore_log_slowest_write_seconds": 0.01,
     "kvstore_overloaded": 0,
     "kvstore_short_of_cpu": 0,
