@@ -27,6 +27,7 @@ from kvstore import (
     LocalCluster,
     ReadOnly,
 )
+from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.client.admin.scrub import ScrubVerdict
 from kvstore.client.admin.stopping import StopCheck
@@ -44,6 +45,7 @@ from kvstore.codec.steps import PIECE_MS_MAX
 from kvstore.local.state import read_state, write_state
 from tests.compat import upgrade_load
 from tests.compat.released import RELEASE, RELEASED
+from tests.compat.upgrade_users import upgrade_with_users
 from tests.process.test_traces import Collector
 from tests.support.agreement import wait_until_all_vote
 from tests.support.moving import move, new_addresses
@@ -319,6 +321,21 @@ async def test_an_upgraded_cluster_corrects_itself_and_survives_each_zone(
 def _moves_begun(cluster: LocalCluster) -> set[str]:
     logs = "".join(map(cluster.logs, cluster.node_ids))
     return set(re.findall(r"\bMove\(.*?\)", logs))
+
+
+async def test_no_valid_token_is_refused_during_an_upgrade_with_rotations(tmp_path: Path) -> None:
+    """At each stage, a new token works at once through every node, and the old one nowhere."""
+    assert RELEASED, "run this by `make test-upgrade`"
+    folder = tmp_path / "cluster"
+    up = "-P", "-m", "kvstore", "local", "up", "--secure", "--base-port", "0", "--data-dir"
+    await asyncio.to_thread(subprocess.run, (RELEASED, *up, folder), check=True, cwd=tmp_path)
+    cluster = LocalCluster.attach(folder)
+    try:
+        async with AsyncClient(cluster.endpoints, tls=cluster.tls, timeout_s=60) as admin:
+            await _level_reaches(admin, RELEASE.level)
+            await upgrade_with_users(cluster, UserManager(admin), tmp_path / "token")
+    finally:
+        cluster.down()
 
 
 async def test_nodes_of_the_release_ignore_trace_context(

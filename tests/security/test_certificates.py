@@ -119,3 +119,5 @@ def test_certs_create_reports_what_it_has_created(command: Command, tmp_path: Pa
     assert f"made certificates and keys of n1, n2, ada in {tmp_path}" in finished.err
     context = ssl.create_default_context(cafile=str(tmp_path / "ca.pem"))
     context.load_cert_chain(tmp_path / "ada.pem", tmp_path / "ada.key")
+    left = read_certificates(tmp_path / "ada.pem")[0].not_valid_after_utc - datetime.now(UTC)
+    assert left.days in (364, 365)

@@ -38,6 +38,7 @@ from kvstore.client.admin.changed_keys import ChangedKeys
 from kvstore.client.admin.positions import WITNESSES_MAX, Position, SourceWentBack, Witness
 from kvstore.client.async_reader import AsyncReader
 from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.rights import fetch_rights
 from kvstore.client.scan.range_ops import all_or_first_error
 from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.snapshot import AsyncSnapshot
@@ -106,6 +107,10 @@ class Mark:
         async with aclosing(snapshot.scan_records(prefix=self._prefix, start=start)) as rows:
             async for key, record in rows:
                 yield self._entry(key, partition_of(key), record)
+
+    async def readable(self, keys: list[bytes]) -> list[bytes]:
+        """Returns those of `keys` that the user may read, or all if the cluster does not say."""
+        return [*filter((await fetch_rights(self._core)).may_read, keys)]
 
     async def read(self, key: bytes) -> Entry:
         """Returns the entry of any `key`, even outside the prefix."""

@@ -42,7 +42,12 @@ async def jump_revisions(
         return
     # Only now that all new tokens are above the floor may a partition refuse lower ones.
     if refuse_older_tokens:
+        rights = await client._own_rights()
         try:
+            if not (rights.is_admin or rights.writes.has_all_keys):
+                raise PermissionDenied(
+                    "only an admin, or a user who may write all keys, may have older tokens refused"
+                )
             await raise_revisions(client, floor, refuse_older_tokens=True)
         except PermissionDenied as problem:
             warn(f"a partition accepts old fences until a new holder writes to it: {problem}")
@@ -60,6 +65,12 @@ async def raise_revisions(
     async def newest_map() -> ClusterMap:
         return (await client._core.begin_with_fresh_map(None))[0].routing.map
 
+    # Restores and mirrors raise revisions only if they may, which is no forbidden attempt.
+    rights = await client._own_rights()
+    if not (rights.is_admin or (rights.reads.has_all_keys and not rights.writes.is_empty)):
+        raise PermissionDenied(
+            "only an admin, or a user who may read all keys and write some, may raise revisions"
+        )
     dispatcher, deadline_s = await client._core.begin_with_fresh_map(None)
     request = pb.RaiseRevisionsRequest(floor=floor, refuse_older_tokens=refuse_older_tokens)
     await _RaiseRevisionsCall(dispatcher.connections, newest_map, deadline_s).run(request)

@@ -232,9 +232,10 @@ class Replacement:
         for each in entries:
             if each.prefix != prefix or not Role.RESTORE.is_in(each):
                 raise ReadOnly(f"prefix {to_cell(each.prefix)!r} is read-only: {each.reason}")
-        for length in range(len(prefix) + 1):
+        keys = [prefix[:length] + STATE_KEY_SUFFIX for length in range(len(prefix) + 1)]
+        for key in filter((await client._own_rights()).may_read, keys):
             with suppress(PermissionDenied):
-                if await client.get(key := prefix[:length] + STATE_KEY_SUFFIX) is not None:
+                if await client.get(key) is not None:
                     raise _standby_error(key)
 
 

@@ -129,7 +129,7 @@ async def find_upstream(
         if scan:
             async with aclosing(source.scan_keys(prefix=prefix)) as found:
                 keys += [key async for key in found if key.endswith(STATE_KEY_SUFFIX)]
-        for key in keys:
+        for key in filter((await source._own_rights()).may_read, keys):
             with suppress(PermissionDenied):
                 upstream |= dict.fromkeys(require_no_loop(key, await source.get(key), target_id))
     return tuple(upstream)

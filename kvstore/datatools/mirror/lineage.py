@@ -55,7 +55,7 @@ async def record_promotion(client: AsyncClient, prefix: bytes, source_id: str) -
 
 async def has_promoted_part(client: AsyncClient, prefix: bytes, source_id: str) -> bool:
     """Returns whether a longer prefix than `prefix` was promoted from `source_id`."""
-    for key in await absent_keys(client, prefix):
+    for key in filter((await client._own_rights()).may_write, await absent_keys(client, prefix)):
         try:
             with suppress(PermissionDenied, ReadOnly):
                 await client.delete(key, fence=_part_fence(prefix, source_id))
@@ -71,15 +71,19 @@ async def promotion_ms(client: AsyncClient, prefix: bytes, source_id: str) -> in
     """
 
     async def ask(length: int) -> int | None:
+        key = prefix + STATE_KEY_SUFFIX + b"/0"  # never exists
+        fence = _fence(prefix[:length], source_id)
+        if not (rights.may_write(key) and rights.writes.has(fence.lock)):
+            return None
         try:
-            key = prefix + STATE_KEY_SUFFIX + b"/0"  # never exists
-            await client.delete(key, fence=_fence(prefix[:length], source_id))
+            await client.delete(key, fence=fence)
         except Fenced as record:
             return record.token - _NO_PROMOTION
         except (PermissionDenied, ReadOnly):
             return None
         return 0
 
+    rights = await client._own_rights()
     times_ms = [await ask(length) for length in range(len(prefix) + 1)]
     return max((each for each in times_ms if each is not None), default=None)
 

@@ -20,7 +20,10 @@ from kvstore.datatools.mirror.target import MirrorTarget
 
 async def require_no_wider_mirror(client: AsyncClient, prefix: bytes) -> None:
     """Raises InvalidArgument if the cluster is a standby for a shorter prefix than `prefix`."""
+    rights = await client._own_rights()
     for length in range(len(prefix)):
+        if not rights.may_read(prefix[:length] + STATE_KEY_SUFFIX):
+            continue
         with suppress(PermissionDenied):
             value = await client.get(prefix[:length] + STATE_KEY_SUFFIX)
             if value is not None and (state := decode_state(value)) is not None:

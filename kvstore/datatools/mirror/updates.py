@@ -97,10 +97,12 @@ class MarkUpdates:
     async def _require_source_at_mark(self) -> None:
         """Checks the source's own mirrors whose prefix includes ours. Changes reveal the others."""
         prefix = self._target.prefix
-        for length in range(len(prefix) + 1):
-            with label_errors("source"), suppress(PermissionDenied):
-                key, _partition, record = await self._mark.read(prefix[:length] + STATE_KEY_SUFFIX)
-                _require_no_half_increment(key, None if record is None else record.value)
+        keys = [prefix[:length] + STATE_KEY_SUFFIX for length in range(len(prefix) + 1)]
+        with label_errors("source"):
+            for key in await self._mark.readable(keys):
+                with suppress(PermissionDenied):
+                    _key, _partition, record = await self._mark.read(key)
+                    _require_no_half_increment(key, None if record is None else record.value)
 
     def _is_mirrored(self, entry: Entry) -> bool:
         if not is_state_key(entry.key):

@@ -42,7 +42,7 @@ from kvstore.security.login import (
     parse_bearer_token,
     token_id_in,
 )
-from kvstore.security.wrong_tokens import WrongTokenCounter, delay_s
+from kvstore.security.wrong_tokens import DELAY_S_MAX, WrongTokenCounter, delay_s
 from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import (
     ACCESS_STALENESS_S_MAX,
@@ -340,7 +340,7 @@ class AuthInterceptor:
                 address = caller_context.caller.peer.rpartition(":")[0]
                 count = self._wrong_tokens.record(address, arrived_s)
                 audit.log_wrong_token(caller_context, path, count)
-                delay_end_s += delay_s(count)
+                delay_end_s = min(self._now_s() + delay_s(count), arrived_s + DELAY_S_MAX)
         if (wait_s := min(delay_end_s, end_s) - self._now_s()) > 0 and self._delayed < _DELAYED_MAX:
             self._delayed += 1
             try:

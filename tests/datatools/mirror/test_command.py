@@ -97,10 +97,12 @@ def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> 
         assert "requires authentication" in without_token.err
         assert error_line(command("mirror", *both, *logins)).startswith("source: ")
         mirror = (*both, *logins, "--prefix", "app/")
+        before = [each.logs("n1").count("event=refused") for each in (source, target)]
         differing = command("mirror", "--verify", "--wait", "0", *mirror)
         assert (differing.code, differing.out.splitlines()[0]) == (1, b"app/a: only in the source")
         with mirroring(*mirror) as process:
             assert copy.get("app/a") == b"1"
+            assert [each.logs("n1").count("event=refused") for each in (source, target)] == before
             claim = copy.get_record("app/.kvstore-mirror").value
             refused = command("switchover", *mirror)
             assert error_line(refused).startswith("source: ")

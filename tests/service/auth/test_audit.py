@@ -61,6 +61,25 @@ def test_every_refusal_is_counted_in_one_line_a_minute(clock: SimpleNamespace) -
     assert [each.get("times", 1) for each in logs] == [1, 59, 10, 1]
 
 
+def test_different_refusals_are_logged_up_to_a_limit_and_then_counted(
+    clock: SimpleNamespace,
+) -> None:
+    with capture_logs() as logs:
+        for number in range(1000):
+            audit.log_refusal(ADA, "Get", "may not read", key=str(number))
+        audit.flush_all_refusals()
+        clock.now_s = 60.0
+        audit.log_refusal(ADA, "Get", "may not read", key="later")
+    assert [each["key"] for each in logs] == [*map(str, range(17)), "999", "later"]
+    assert sum(each.get("times", 1) for each in logs) == 1001
+
+
+def test_the_audit_log_is_written_at_any_log_level(capsys: pytest.CaptureFixture[str]) -> None:
+    configure_logging("error", as_json=False)
+    audit.log_login(ADA)
+    assert "event=login logger=kvstore.audit user=ada" in capsys.readouterr().err
+
+
 def test_refusals_of_anonymous_callers_from_one_host_do_not_hide_those_of_another() -> None:
     with capture_logs() as logs:
         for peer in ("a:1", "a:2", "b:1"):

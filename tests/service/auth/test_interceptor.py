@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 from google.protobuf.empty_pb2 import Empty
+from structlog.testing import capture_logs
 
 from kvstore.errors import InvariantViolation, PermissionDenied
 from kvstore.net.http2.handler import Handler
@@ -15,6 +16,7 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Access, Role, TokenHash, User, hash_token
 from kvstore.security.caller import Caller
 from kvstore.security.login import Headers, forwarding_login, new_token, with_token
+from kvstore.service.auth import audit
 from kvstore.service.auth import interceptor as auth_interceptor
 from kvstore.service.auth.caller_context import (
     CALLER_CONTEXT,
@@ -342,6 +344,18 @@ async def test_a_node_that_cannot_catch_up_falls_back_to_the_users_that_it_knows
     door.now_s += 2.0
     door.interceptor.tick()
     assert await door(GET, with_her_token())
+
+
+async def test_a_login_is_logged_on_a_connection_that_was_refused_before_its_user_existed(
+    door: AuthHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call = Call(Caller("a", user="carol"))
+    with capture_logs() as logs:
+        monkeypatch.setattr(audit, "_log", audit.new_logger())
+        assert await door.refused(GET, call) is Code.UNAUTHENTICATED
+        door.meta.give("carol", "app")
+        assert await door(GET, call)
+    assert [each["user"] for each in logs if each["event"] == "login"] == ["carol"]
 
 
 async def test_the_scheme_of_a_token_may_be_in_lower_case(door: AuthHarness) -> None:

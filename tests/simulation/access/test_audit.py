@@ -11,7 +11,7 @@ import pytest
 from kvstore import Compare, ConditionFailed, PermissionDenied, Put, Stale
 from kvstore.client.admin.access import CHANGE_ACCESS, GET_ACCESS, UserManager
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
-from kvstore.client.admin.revisions import raise_revisions
+from kvstore.client.admin.revisions import RAISE_REVISIONS, raise_revisions
 from kvstore.client.transport.channel import STATUS
 from kvstore.cluster.ids import META_GROUP
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -120,7 +120,6 @@ FORBIDDEN = {
     "Snapshot": take_snapshot,
     "GetAccess": lambda kv: UserManager(kv).list(),
     "ReadOnly": lambda kv: set_read_only(kv, b"web/", owner=b"me", reason="a test"),
-    "RaiseRevisions": lambda kv: raise_revisions(kv, 1),
     "HotKeys": lambda kv: kv.hot_keys(),
 }
 
@@ -132,6 +131,10 @@ def test_each_kind_of_refused_call_is_logged(site: Site) -> None:
             writer.run(call(writer.kv))
         line = site.logged("refused")[-1]
         assert (line["user"], line["call"].rpartition("/")[2]) == ("writer", name)
+    restorer = site.add_user(Role("restorer", (b"",), (b"app/",)))
+    too_high = pb.RaiseRevisionsRequest(floor=1, refuse_older_tokens=True)
+    site.code_of(site.meta_leader(), restorer, RAISE_REVISIONS, too_high)
+    assert site.logged("refused")[-1]["user"] == "restorer"
     site.code_of(site.meta_leader(), None, GET_ACCESS, pb.GetAccessRequest())
     assert "requires authentication" in site.logged("refused")[-1]["reason"]
 
@@ -191,10 +194,12 @@ def test_an_admin_who_replaces_her_own_token_is_not_accused(site: Site) -> None:
     assert not accusations(site)
 
 
-def test_a_backup_that_asks_for_the_users_is_not_accused(site: Site) -> None:
+def test_tools_that_do_what_they_may_are_not_accused(site: Site) -> None:
     backup = site.program(site.add_user(Role("backup", (b"",))))
     with pytest.raises(PermissionDenied):
         backup.run(UserManager(backup.kv).export())
+    with pytest.raises(PermissionDenied):
+        backup.run(raise_revisions(backup.kv, 1))
     assert not accusations(site)
 
 
