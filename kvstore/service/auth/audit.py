@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter, OrderedDict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -28,6 +28,7 @@ DISTINCT_REFUSALS_MAX: Final = 16
 ones count as repeats, so that no caller can fill the disk."""
 _REPEATS_TRACKED_MAX: Final = 1024
 _TEXT_MAX: Final = 100
+_KEYS_MAX: Final = 16
 _NOT_LOGGED: Final = frozenset(
     {"token_hash", "token_hashes", "access"}
     | {"is_passed_on", "seen_epoch", "omit_prefixes", "versions"}
@@ -87,11 +88,13 @@ def log_access_change(
     _log.info("access changed", epoch=change.epoch + 1, **fields, **_caller_fields(caller_context))
 
 
-def log_key_denial(reason: str, key: bytes | None) -> None:
-    """Logs that the current caller was denied `key`, or a range of keys if `key` is None."""
+def log_key_denial(reason: str, keys: Sequence[bytes]) -> None:
+    """Logs that the current caller was denied `keys`, or a range of keys if there are none."""
     caller_context = CALLER_CONTEXT.get()
     if caller_context is not None:
-        named = {} if key is None else {"key": _truncated(key)}
+        named = {"key": _truncated(keys[0])} if keys else {}
+        if len(keys) > 1:  # a client batches the calls of many callers
+            named["more_keys"] = " ".join(map(_truncated, keys[1:_KEYS_MAX]))
         log_refusal(caller_context, "/kvstore.v1.KV/Batch", reason.partition("\n")[0], **named)
 
 

@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
@@ -334,7 +335,11 @@ class AuthInterceptor:
                 if self._now_s() >= min(end_s, arrived_s + _CONFIRM_S_MAX):
                     raise as_status(_ACCESS_MAY_BE_STALE)
                 await asyncio.sleep(_CONFIRM_POLL_S)
-        finally:  # also if the caller has not waited for the answer
+        except asyncio.CancelledError:
+            with suppress(CallFailed):
+                self._check(path, context)  # logs the refusal that the caller has not waited for
+            raise
+        finally:
             caller_context = self._caller_context_of(context)
             if caller_context.has_unknown_token:
                 address = caller_context.caller.peer.rpartition(":")[0]

@@ -37,12 +37,12 @@ the 1 KiB that a response reserves for each section."""
 class OperationsDenied(Exception):
     """The caller lacks permission for some operations of a request to one partition."""
 
-    def __init__(self, positions: Sequence[int], message: str, key: bytes | None = None) -> None:
+    def __init__(self, positions: Sequence[int], message: str, keys: Sequence[bytes] = ()) -> None:
         """`positions` are the indexes of the denied operations in the request. The other operations
-        would succeed if sent separately. `key` is the first forbidden key or lock."""
+        would succeed if sent separately. `keys` are the forbidden keys and locks."""
         super().__init__(message)
         self.encoded_positions = encode_positions(positions)
-        self.key = key
+        self.keys = keys
 
 
 class MissingPermission(NamedTuple):
@@ -84,10 +84,10 @@ def raise_if_denied(command: Command, denied: Mapping[int, MissingPermission]) -
     """
     if not denied:
         return
-    key = next(iter(denied.values())).key
+    keys = [missing.key for missing in denied.values()]
     if not command.kinds.translate(None, SIMPLE_KINDS):
         raise OperationsDenied(
-            list(denied), f"permission denied: no write permission for {THIS_KEY}", key
+            list(denied), f"permission denied: no write permission for {THIS_KEY}", keys
         )
     lines: list[str] = []
     for missing in denied.values():
@@ -95,7 +95,7 @@ def raise_if_denied(command: Command, denied: Mapping[int, MissingPermission]) -
             lines.append(f"this user may not use every key and lock of the operation on {THIS_KEY}")
             break
         lines.append(str(missing))
-    raise OperationsDenied(list(denied), "\n".join(lines), key)
+    raise OperationsDenied(list(denied), "\n".join(lines), keys)
 
 
 def require_read_permission(query: Sequence[bytes] | Scan, rights: Rights) -> None:
@@ -105,7 +105,7 @@ def require_read_permission(query: Sequence[bytes] | Scan, rights: Rights) -> No
         positions = rights.reads.missing(query)
         if positions:
             raise OperationsDenied(
-                positions, f"this user may not read {THIS_KEY}", query[positions[0]]
+                positions, f"this user may not read {THIS_KEY}", [query[each] for each in positions]
             )
     elif query.view_action not in _READS_NOTHING:
         start, end = query.start, query.end

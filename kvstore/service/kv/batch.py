@@ -270,7 +270,7 @@ def _denial_result(host: Host, denial: OperationsDenied) -> SectionResult:
     """
     if not host.parts.follower_reads.has_map_as_of(host.monotonic_s() - ACCESS_STALENESS_S_MAX):
         return _ACCESS_MAY_BE_STALE
-    audit.log_key_denial(str(denial), denial.key)
+    audit.log_key_denial(str(denial), denial.keys)
     return SectionResult(SectionStatus.DENIED, denial.encoded_positions, str(denial))
 
 

@@ -358,6 +358,20 @@ async def test_a_login_is_logged_on_a_connection_that_was_refused_before_its_use
     assert [each["user"] for each in logs if each["event"] == "login"] == ["carol"]
 
 
+async def test_a_removed_user_who_does_not_wait_for_the_refusal_is_logged(
+    door: AuthHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    door.now_s += 0.5  # the node must confirm that it knows the latest users
+    with capture_logs() as logs:
+        monkeypatch.setattr(audit, "_log", audit.new_logger())
+        call = asyncio.create_task(door(GET, Call(Caller("impatient:1", user="gone"))))
+        await asyncio.sleep(0)
+        call.cancel()
+        await asyncio.wait([call])
+    assert call.cancelled()
+    assert ("refused", "gone") in [(each["event"], each.get("user")) for each in logs]
+
+
 async def test_the_scheme_of_a_token_may_be_in_lower_case(door: AuthHarness) -> None:
     caller_context = await door(
         GET, Call(Caller("host:1"), (("authorization", f"bearer {TOKEN}"),))

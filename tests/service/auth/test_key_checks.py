@@ -154,7 +154,7 @@ def test_a_denial_names_the_forbidden_key_or_lock_of_each_operation() -> None:
         (CHANGE, BOTH, encode_change(Mutation(Action.PUT, b"x", fence=Fence(NONE, 1)))),
         (CHANGE, WRITE, encode_change(Mutation(Action.PUT, b"x", returns_previous=True))),
     )
-    assert denial.key == READ
+    assert denial.keys[0] == READ
     assert str(denial).splitlines() == [
         "this user may not write key b'read/'",
         "this user may not write with the fence of lock b'none/'",

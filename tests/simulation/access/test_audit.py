@@ -149,6 +149,9 @@ def test_repeated_refusals_hide_no_attempt_on_another_key(site: Site) -> None:
     assert site.code_of(site.meta_leader(), token, GET, forwarded) is Code.PERMISSION_DENIED
     keys = [each["key"] for each in site.logged("refused")]
     assert keys == ["web/1", "web/salaries", "web/forwarded"]
+    with pytest.raises(PermissionDenied):
+        app.run(app.kv.get_many(["{web}/1", "{web}/batched"]))
+    assert site.logged("refused")[-1]["more_keys"] == "{web}/batched"
 
 
 @pytest.mark.parametrize("waits", [True, False])
