@@ -127,6 +127,7 @@ def test_only_an_admin_recovers_a_secure_cluster_whose_survivor_has_crashed(
         assert run_as("root", "status", "--check").code == 1, "each partition has a single copy"
         done = run_as("root", "recover", "--rolled-back", "--yes")
         assert b"all login tokens but yours are revoked" in done.out
+        assert b"the continuous backup and the mirror new tokens" in done.out
         assert run_as("root", "get", "order/7").out == b"paid"
         assert "revoked" in error_line(run_as("app", "get", "order/7"))
 

@@ -79,6 +79,14 @@ def test_a_partition_without_any_entry_starts_empty() -> None:
     assert (planned.empty, planned.map.partitions[SECOND].replicas) == ((SECOND,), (1,))
 
 
+def test_drains_and_moves_are_cancelled() -> None:
+    nodes = tuple(replace(node, is_draining=True) for node in MAP.nodes)
+    copy = log(1, 5, 1, 2, 3)
+    planned = plan(survivor(1, copy, copy, known=replace(MAP, nodes=nodes))).map
+    assert [node.is_draining for node in planned.nodes] == [False]
+    assert not any(info.is_moving for info in planned.partitions)
+
+
 def test_the_new_map_fences_off_lost_nodes_and_earlier_epochs() -> None:
     new = plan(survivor(1, log(1, 5, 1, 4, 5))).map
     assert [node.node_id for node in new.nodes] == ["n1"]

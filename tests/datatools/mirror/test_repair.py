@@ -60,6 +60,14 @@ def test_a_standby_repairs_its_source_after_a_rollback(
             assert kv.get_many(("changed", "deleted")) == {b"changed": b"old", b"deleted": b"old"}
 
 
+def test_a_mirror_exits_when_its_source_is_recovered(command: Command) -> None:
+    with LocalCluster(nodes=1, partitions=1) as source, LocalCluster(nodes=1) as standby:
+        at = ("--endpoints", source.endpoints, "--timeout", "30")
+        with mirroring(*at, "--to", standby.endpoints) as mirror:
+            assert command("recover", "--rolled-back", "--yes", *at).code == 0
+            assert mirror.wait(60) == 5
+
+
 def test_a_repair_leaves_out_the_keys_that_the_standby_has_outside_the_prefix(
     command: Command, tmp_path: Path
 ) -> None:

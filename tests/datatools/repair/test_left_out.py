@@ -11,9 +11,13 @@ import pytest
 from kvstore import Client, LocalCluster
 from kvstore.client.lock.holder import new_owner
 from kvstore.client.lock_records import QUEUE_MARKER
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.mirror.state import MirrorState
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.tree import layout
+from tests.backup.files import write_file
 from tests.conftest import Command
+from tests.datatools.archive.test_replace import SAVED, standby_with_increment
 from tests.datatools.repair.conftest import Scene
 from tests.support.waiting import block_until
 
@@ -65,6 +69,14 @@ def test_a_standby_neither_ends_nor_replaces_a_lock_that_has_survived(scene: Sce
         scene.kv.put("passed on", new_owner(Random(2), is_named=False), ttl=3600)
     scene.repair("standby.backup")
     assert dict(scene.kv.scan()) == held
+
+
+def test_the_increment_that_a_standby_was_applying_is_finished(scene: Scene) -> None:
+    state = MirrorState.model_validate_json((keys := standby_with_increment())[STATE_KEY_SUFFIX])
+    keys[STATE_KEY_SUFFIX] = state.changed(source=scene.kv.cluster_map().cluster_id).encode()
+    write_file(Path("standby.backup"), keys, is_snapshot=True)
+    scene.repair("standby.backup")
+    assert dict(scene.kv.scan()) == SAVED
 
 
 def test_ttls_have_run_on_since_the_backup(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
