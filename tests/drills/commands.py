@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import os
 import shlex
@@ -20,6 +21,7 @@ _FORKS = multiprocessing.get_context("forkserver")
 _FORKS.set_forkserver_preload(
     [
         "pytest",  # each process imports the main module again
+        "uvloop",
         "kvstore.cli.run",
         "kvstore.cli.admin.recover",
         "kvstore.cli.backups.backup_jobs",
@@ -37,6 +39,7 @@ _FORKS.set_forkserver_preload(
 
 
 def _become_command(words: Sequence[str], variables: Mapping[str, str], stem: Path) -> None:
+    gc.freeze()  # a collection would copy all inherited memory
     os.chdir(stem.parent.parent)
     for name in [each for each in os.environ if each.startswith("KVSTORE_")]:
         del os.environ[name]
