@@ -182,7 +182,7 @@ def test_the_lag_stays_under_three_seconds_across_a_long_distance() -> None:
 
 
 def test_a_restarted_mirror_resumes_from_its_position_in_the_target(sites: Sites) -> None:
-    sites.run(sites.kv.a.put_many(numbered(30)))
+    sites.run(sites.kv.a.put_many(numbered(30), ttl=3600))  # a full copy would write these again
     sites.mirror_once()
     sites.run(sites.kv.a.delete("0007"))
     mirror = sites.mirror()

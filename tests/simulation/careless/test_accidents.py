@@ -222,6 +222,8 @@ def test_a_node_takes_writes_again_when_its_moved_directory_is_back():
         only.files.rename("/data", "/elsewhere")
         site.wait(2.0)
         assert "was deleted or moved" in complaints(site.admin)
+        with pytest.raises(KVStoreError, match="was deleted or moved"):
+            site.admin.run(site.admin.kv.put("key", "value"))
         only.files.rename("/elsewhere", "/data")
         site.heal()
         site.admin.run(site.admin.kv.put("key", "value"))
