@@ -9,10 +9,12 @@ groups:
     rules:
       - alert: KvstoreNodeDown
         # A node is down, keeps crashing, or has vanished, like a pod that cannot be scheduled.
+        # A quick restart shows only in the CPU time, which begins at 0 again.
         # The other nodes tell a vanished node from a removed one. The last part covers all nodes.
         expr: >-
           up{job="kvstore"} == 0
           or changes(up{job="kvstore"}[5m]) > 4
+          or resets(process_cpu_seconds_total{job="kvstore"}[21m]) > 3
           or (
             count by (job, namespace, service) (last_over_time(up{job="kvstore"}[2m]))
             < max by (job, namespace, service) (kvstore_nodes)

@@ -155,6 +155,15 @@ def a_node_keeps_crashing(scene):
         scene.stop("n3")
 
 
+@story(30, "NodeDown", instance="n3")
+def a_node_crashes_every_four_minutes_and_is_back_between_two_scrapes(scene):
+    """To the rule on elections, this looks like a rolling restart."""
+    scene.set("n3", "process_start_time_seconds", HEALTHY_S + scene.s - scene.s % 240)
+    scene.set("n3", "process_cpu_seconds_total", scene.s % 240 / 2)
+    for node in NODES[:2]:
+        scene.set(node, "kvstore_raft_elections_total", 1 + scene.s // 240)
+
+
 @story(11, "NodeDown", "PartitionsLeaderless", "NodeNotReady")
 def a_majority_is_down(scene):
     scene.play("n2 and n3 are down")
