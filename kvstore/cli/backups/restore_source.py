@@ -84,6 +84,11 @@ def state_at(location: Location, at_ms: int | None, *, needs_users: bool) -> Ite
                 for problem in timeline.problems.values():
                     print_message(problem)
         print_message(f"using the backup's state at {format_time(mark.time_ms)}")
+        if at_ms is not None and at_ms > until_ms:
+            print_message(
+                f"the backup ends at {format_time(until_ms)}, so it lacks any writes between then"
+                " and the time of --at"
+            )
         if needs_users and users.access is not None and not users.is_current:
             print_message(
                 f"the users and roles are those of {format_time(users.confirmed_ms)}: the backup"

@@ -290,7 +290,7 @@ class Recorder:
         that was up to date takes one more mark, for the last writes before the switchover.
         """
         await self._increments.require_own_cluster()
-        await self._moves.check()
+        await self._moves.check(every_s=0)
         is_behind = self._now_ms() - self._tail.confirmed_ms > self._schedule.stall_ms
         if not (self._moves.has_moved and (self._is_left_behind or is_behind)):
             await self._extend_archive()

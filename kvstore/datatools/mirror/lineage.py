@@ -108,10 +108,10 @@ class MoveWatch:
         self._moved: list[bytes] = []
         self._checked_s = -math.inf
 
-    async def check(self) -> None:
-        """Updates `has_moved` every MOVE_CHECK_S, and warns once of each prefix that has moved."""
+    async def check(self, every_s: float = MOVE_CHECK_S) -> None:
+        """Updates `has_moved` every `every_s`, and warns once of each prefix that has moved."""
         now_s = asyncio.get_running_loop().time()
-        if now_s - self._checked_s < MOVE_CHECK_S:
+        if now_s - self._checked_s < every_s:
             return
         found = await survey_read_only(self._client, only=lambda p: p == DECIDING)
         entries = {each.prefix: each for each in overlapping(found.entries, self._prefix)}

@@ -27,7 +27,6 @@ from kvstore.datatools.archive.names import Cause, format_time
 from kvstore.datatools.archive.recorder import Recorder, Schedule
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Gap, Period
-from kvstore.datatools.mirror import lineage
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import HOST, free_ports
 from kvstore.security.tls import Tls
@@ -90,6 +89,14 @@ def test_a_restore_gives_the_state_of_the_chosen_time(
     for outside in ("2020-01-01 00:00:00", "2999-01-01T00:00:00Z"):
         refused = command("restore", str(folder), "--at", outside, *at_target)
         assert "cannot be restored" in error_line(refused)
+
+
+def test_a_restore_says_that_the_backup_ends_before_the_chosen_time(command, recorded):
+    warning = f"the backup ends at {format_time(end_ms(recorded))}"
+    for later_ms in (0, 30_000):
+        time_text = format_time(end_ms(recorded) + later_ms)
+        checked = command("restore", str(recorded), "--check", "--at", time_text)
+        assert (checked.code, warning in checked.err) == (0, later_ms > 0)
 
 
 def test_verify_notices_another_value_of_a_key_with_a_ttl(
@@ -430,7 +437,6 @@ def test_the_backup_of_a_cluster_that_has_moved_warns_and_ages(command, folder, 
 
 async def test_no_time_after_a_switchover_is_offered(folder, tmp_path, monkeypatch):
     """The former cluster still expires keys, gets bases that are due, and outlives restarts."""
-    monkeypatch.setattr(lineage, "MOVE_CHECK_S", 0)
     ahead_ms = 0
 
     def clock_ms() -> int:
@@ -448,7 +454,9 @@ async def test_no_time_after_a_switchover_is_offered(folder, tmp_path, monkeypat
                 await kv.put(f"session/{seconds}", "1", ttl=seconds)
             await kv.put("last write", "1")
             await asyncio.to_thread(run_kvstore, "switchover", *at(old), "--to", new.endpoints)
-            await await_rounds(recorder)
+            with patch.object(recorder, "_extend_archive", wraps=recorder._extend_archive) as late:
+                await await_rounds(recorder)
+            assert late.await_count <= 2, "the round under way, and the last mark"
             files, sessions = increments_in(folder), await kv.count()
             while await kv.count() >= sessions - 1 > 5:
                 await asyncio.sleep(0.1)
