@@ -8,6 +8,7 @@ if the backup is provably of no use.
 from __future__ import annotations
 
 import shlex
+import time
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -15,7 +16,7 @@ from dataclasses import asdict
 from functools import cache, partial
 from pathlib import Path
 from tempfile import NamedTemporaryFile
-from typing import IO, NamedTuple
+from typing import IO, Final, NamedTuple
 
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_source import Source, connection_options
@@ -26,7 +27,9 @@ from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.text import to_json
 from kvstore.console.printing import counted, json_line, print_message, reporting_applied_write
-from kvstore.datatools.archive.locations import open_store
+from kvstore.datatools.archive.claim import BEAT_S
+from kvstore.datatools.archive.head import Head, read_head
+from kvstore.datatools.archive.locations import Location, open_store
 from kvstore.datatools.archive.names import format_time
 from kvstore.datatools.archive.rebuild import rebuild
 from kvstore.datatools.archive.repair.keys import Need, Repair, RepairCounts, Save, find_need
@@ -38,6 +41,8 @@ from kvstore.datatools.bulk.rows import Row
 from kvstore.datatools.files.temporary import temporary_directory
 from kvstore.durable import sync_directory, sync_file
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument
+
+_POLL_S: Final = 0.2
 
 
 class _OlderState(NamedTuple):
@@ -60,6 +65,8 @@ def restore_missing(options: Options, source: Source, args: Namespace) -> int:
         _saving_replaced() as save,
         progress(None, label="restoring") as advance,
     ):
+        if source.is_present and saved.follows_recovery:
+            saved.is_overtaken = _backup_goes_on(args.file, source.until_ms or 0)
 
         async def run(client: AsyncClient) -> Repair:
             repair = Repair(client, saved, save, print_message)
@@ -88,6 +95,18 @@ def _loaded(
         yield saved
 
 
+def _backup_goes_on(location: Location, until_ms: int) -> bool:
+    """Returns whether a continuous backup records a time after `until_ms` within a few seconds."""
+    end_s = time.monotonic() + 2 * BEAT_S
+    with open_store(location) as store:
+        while time.monotonic() < end_s:
+            head, _tag = read_head(store)
+            if isinstance(head, Head) and head.confirmed_ms > until_ms:
+                return True
+            time.sleep(_POLL_S)
+    return False
+
+
 def _older_state(
     options: Options, source: Source, saved: SavedKeys, args: Namespace
 ) -> _OlderState | None:
@@ -104,7 +123,9 @@ def _older_state(
                 rebuild(timeline, time_ms, file)
                 with _loaded(file, time_ms, saved.cluster, saved.partitions) as earlier:
                     need = options.run_transfer(partial(find_need, saved=earlier))
-                older = _OlderState(time_ms, need)
+                # The history does not show the deletions before the latest recovery.
+                is_certain = need.is_certain and time_ms == times_ms[0]
+                older = _OlderState(time_ms, Need(need.missing, is_certain))
             if older is None or older.need.missing:
                 break
     return older
@@ -117,10 +138,11 @@ def _advice(saved: SavedKeys, older: _OlderState | None, args: Namespace) -> str
         if not older.need.missing:
             return ""
         source = shlex.join([str(args.file), "--at", format_time(older.time_ms)])
+        doubt = "" if older.need.is_certain else ", which programs may have deleted since"
         return (
             "this state is from after the cluster lost writes. The last state before that has"
-            f" {counted(older.need.missing, 'keys')} that the cluster lacks. To bring them back,"
-            f" run kvstore restore {source} {rest}"
+            f" {counted(older.need.missing, 'keys')} that the cluster lacks{doubt}. To bring them"
+            f" back, run kvstore restore {source} {rest}"
         )
     if saved.without_copy:
         reason = f"no survivor had a copy of partition {saved.without_copy[0]} for this backup"

@@ -35,6 +35,9 @@ class Source(NamedTuple):
     """The arguments of `kvstore restore` that select the same backup again."""
     until_ms: int | None = None
     """For a continuous backup, the Unix time of the state, from which its TTLs count."""
+    is_present: bool = False
+    """Whether this is the very last state of a continuous backup that may be running, and no time
+    was chosen."""
 
 
 def connection_options(args: Namespace) -> str:
@@ -98,7 +101,9 @@ def state_at(location: Location, at_ms: int | None, *, needs_users: bool) -> Ite
         has_later_users = needs_users and users.access is not None and users.time_ms > until_ms
         again_ms = at_ms if has_later_users else until_ms
         at = [] if again_ms is None else ["--at", format_time(again_ms)]
-        yield Source(path, shlex.join([str(location), *at]), until_ms)
+        head = timeline.head
+        is_present = at_ms is None and bool(head and head.owner and head.confirmed_ms <= until_ms)
+        yield Source(path, shlex.join([str(location), *at]), until_ms, is_present)
 
 
 @contextmanager

@@ -81,10 +81,12 @@ def test_a_repair_leaves_out_the_keys_that_the_standby_has_outside_the_prefix(
         kv.put("app/key", "v")
         other.put("own/key", "v")
         with mirroring(*at, "--to", standby.endpoints, "--prefix", "app/"):
-            assert command("backup", backup, "--endpoints", standby.endpoints).code == 0
-        kv.delete("app/key")
-        assert command("restore", backup, "--missing-in", "0", *at).code == 0
-        assert dict(kv.scan()) == {b"app/key": b"v"}
+            pass
+        for flags in ((), ("--force", "--per-partition")):
+            assert command("backup", backup, *flags, "--endpoints", standby.endpoints).code == 0
+            kv.delete("app/key")
+            assert command("restore", backup, "--missing-in", "0", *at).code == 0
+            assert dict(kv.scan()) == {b"app/key": b"v"}
 
 
 def test_a_recovered_standby_follows_again_unless_programs_have_written_to_it(

@@ -9,9 +9,13 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client, LocalCluster
+from kvstore.cli.backups import restore_jobs
+from kvstore.datatools.archive.store import DirectoryStore
+from kvstore.datatools.archive.timeline import Timeline
 from tests.conftest import Command
-from tests.datatools.archive.conftest import at, await_mark, backing_up
+from tests.datatools.archive.conftest import at, await_mark, backing_up, end_ms
 from tests.datatools.repair.conftest import ALL, Scene
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -38,13 +42,48 @@ def test_the_newest_state_is_refused_with_a_command_that_brings_the_keys_back(
     record_present(scene)
 
     refused = scene.command("restore", "archive", "--missing-in", ALL)
-    assert (refused.code, refused.out) == (5, b""), refused.err
+    # After a second recovery, nothing proves that programs have not deleted the keys before it.
+    assert (refused.code, refused.out == b"") == ((5, True) if recoveries == 1 else (0, False))
     assert "has 20 keys that the cluster lacks" in refused.err
     named = shlex.split(re.search(r"run kvstore (.*)", refused.err)[1])
     for _ in range(2):
         scene.run(*named)
         assert dict(scene.kv.scan(prefix="order/")) == LOST
     assert "--at" not in scene.repair("archive")
+
+
+def test_the_newest_state_of_a_running_backup_revives_no_key_that_is_deleted_meanwhile(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def revoke_the_session(*_arguments: object) -> None:
+        scene.kv.delete("session")
+        await_mark(archive, scene.kv)
+        recorded_ms = end_ms(archive)
+        block_until(lambda: Timeline(DirectoryStore(archive)).head.confirmed_ms >= recorded_ms)
+
+    with scene.rolled_back():
+        scene.kv.put_many(LOST)
+        record_present(scene)
+    scene.recover()
+    scene.kv.put("session", "valid")
+    with backing_up(archive := Path.cwd() / "archive", *at(scene.cluster)):
+        before = await_mark(archive, scene.kv)
+        with monkeypatch.context() as patch:
+            patch.setattr(restore_jobs, "check_backup", revoke_the_session)
+            refused = scene.command("restore", "archive", "--missing-in", ALL)
+        assert (refused.code, scene.kv.get("session")) == (5, None), refused.err
+        scene.run("restore", "archive", "--at", before, "--missing-in", ALL)
+        assert scene.kv.get("session") == b"valid"
+
+
+def test_keys_that_were_deleted_between_two_recoveries_prove_no_loss(scene: Scene) -> None:
+    scene.kv.put_many({"survived": "yes", "session": "valid"})
+    record_present(scene)
+    for _ in range(2):
+        scene.recover()
+        scene.kv.delete("session")
+        record_present(scene)
+    assert "may have deleted" in scene.repair("archive")
 
 
 def test_a_later_file_is_refused_unless_it_repairs_a_later_mistake(scene: Scene) -> None:

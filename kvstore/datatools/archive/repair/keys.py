@@ -106,10 +106,9 @@ class Repair:
     async def _put(self, keys: Sequence[bytes]) -> None:
         found = await self._client.get_many_records(keys)
         lost = {key: row for key in keys if (row := self._row_to_write(key, found.get(key)))}
-        if self._saved.predates_recovery:
-            for key in await self._deleted_later(lost.keys() - found.keys()):
-                self.counts.deleted_later += 1
-                del lost[key]
+        for key in await self._deleted_later(lost.keys() - found.keys()):
+            self.counts.deleted_later += 1
+            del lost[key]
         await self._save_all([(key, found[key]) for key in lost if key in found])
         large = {key for key, row in lost.items() if collection_id_in(row.value)}
         await gather_all(
@@ -126,7 +125,8 @@ class Repair:
         if record is None or row is None:
             return None
         is_equal = current.value == row.value
-        self.has_helped |= is_equal and current.create_revision > record.mod_revision
+        is_back = is_equal and current.create_revision > record.mod_revision
+        self.has_helped |= is_back and not self._saved.is_overtaken
         if self._is_outdated(key, current) and (not is_equal or current.expiry_ms or row.ttl_ms):
             return row
         self.counts.kept += 1
@@ -137,6 +137,8 @@ class Repair:
 
     async def _deleted_later(self, absent: Collection[bytes]) -> set[bytes]:
         """Returns which `absent` keys were deleted since the recovery. Warns if that is unknown."""
+        if not self._saved.predates_recovery:
+            return set(absent if self._saved.is_overtaken else ())
         has_warned = bool(self._later.unknown)
         deleted = await self._later.among(absent)
         if self._later.unknown and not has_warned:

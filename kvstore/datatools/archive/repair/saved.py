@@ -47,6 +47,9 @@ class SavedKeys:
         """Whether the cluster was recovered, and nothing shows that the backup came later."""
         self.follows_recovery = False
         """Whether the backup was taken from this cluster after its last recovery."""
+        self.is_overtaken = False
+        """Whether the backup follows that recovery, and is only the cluster's state of moments ago.
+        Then programs have just deleted any key that the cluster lacks."""
         self.has_older_keys = False
         """Whether a wanted key was last written before that recovery, if the backup follows it."""
         self.without_copy: list[int] = []
@@ -68,6 +71,8 @@ class SavedKeys:
                 self.table.remove(key)
                 self._add([] if changed is None else [(key, changed)])
             self.marks = {each: self._mark(state, warn) for each, state in self._states.items()}
+        else:  # it can only add keys
+            self.marks = {each: {} for each in self._states}
         self._place_in_time(reader)
 
     def is_wanted(self, key: bytes) -> bool:
