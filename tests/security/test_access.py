@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+
 import pytest
 
 from kvstore.errors import InvalidArgument
@@ -102,6 +104,7 @@ def test_a_stored_token_does_not_reveal_its_secret() -> None:
     user = User("alice", tokens=(kept,))
     assert token.split("_", 2)[2] not in repr(user) + repr(Access(1, users=[user]))
     assert kept.hash.hex() not in repr(user)
+    assert kept.hash == hashlib.sha256(token.encode()).digest()
 
 
 def test_a_change_based_on_an_older_epoch_is_ignored(access: Access) -> None:
