@@ -122,9 +122,10 @@ groups:
           summary: "Node {{ $labels.instance }} refuses {{ $value | humanize }} requests a second: {{ $labels.reason }}."
 
       - alert: KvstoreElections
-        # The last part keeps a long rolling restart from counting.
+        # Moves of partitions, which change the map, and long rolling restarts do not count.
         expr: >-
           rate(kvstore_raft_elections_total[5m]) > 0
+          unless changes(kvstore_map_epoch[5m]) > 0
           unless on (job, namespace, service)
           abs(time() - process_start_time_seconds{job="kvstore"}) < 300
         for: 20m

@@ -115,6 +115,14 @@ def a_long_rolling_restart(scene):
         scene.set(node, 'kvstore_refusals_total{reason="unavailable"}', 0)
 
 
+@story(40)
+def partitions_move_to_a_new_node_one_after_the_other(scene):
+    """A move changes the map, and usually hands a leadership over."""
+    for node in NODES:
+        for series in ("kvstore_map_epoch", "kvstore_raft_elections_total"):
+            scene.set(node, series, scene.pages[node][series] + 1 + scene.s // 180)
+
+
 @story(15)
 def a_node_is_removed(scene):
     scene.delete("n3")
