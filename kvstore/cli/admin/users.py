@@ -112,6 +112,9 @@ def add_token(parser: Parser) -> None:
     With --revoke, the exit code is 5 if there is nothing to revoke. If the outcome is unknown, the
     exit code is 4, and the token is printed anyway: keep both tokens until you know which works.
 
+    You can revoke your own token. If no admin can log in any more, unset KVSTORE_TOKEN and
+    KVSTORE_TOKEN_FILE, and create a token with a node's certificate as --tls-cert and --tls-key.
+
     JSON: {"user", "token"}.
     """
     add_name(parser, "user", "Which user.")

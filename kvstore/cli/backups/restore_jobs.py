@@ -282,8 +282,8 @@ async def require_empty_cluster(client: AsyncClient) -> None:
     async for key in client.scan_keys(limit=1):
         raise InvalidArgument(
             f"the cluster is not empty: it has key {shortened(key)}; restore into an empty one, or"
-            " give --resume if this is what an earlier restore of the same file left. --replace"
-            " puts back keys that are in use"
+            " give --resume if this is what an earlier restore of the same file left. To take"
+            " back a mistake, use kvstore undo, or --replace with a state from before the mistake"
         )
 
 

@@ -187,7 +187,10 @@ class UserManager:
         message = pb.UserRole(user=user, role=role)
         before = await self._change(pb.ChangeAccessRequest(revoke=message))
         if self._is_strict and role not in _user_in(before, user).roles:
-            raise InvalidArgument(f"nothing was revoked: {user} has no role {role!r}")
+            raise InvalidArgument(
+                f"nothing was revoked: {user} has no role {role!r}. To revoke a token, run"
+                f" kvstore user token {user} --revoke ID"
+            )
 
     async def new_token(self, user: str, *, revoke_others: bool = False) -> str:
         """Creates and returns a token. The cluster gets only its hash, so save the token now.
