@@ -1,7 +1,6 @@
-"""The README's figures of speed are those in `benchmarks/results/`, from the current release."""
+"""The README's figures of speed are those in `benchmarks/results/`, from the latest release."""
 
 import re
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -76,7 +75,8 @@ def test_the_text_has_the_measured_figures_and_no_others():
 
 
 def test_the_results_are_from_one_build_of_this_release_on_a_quiet_machine():
-    version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    """A version counts as released once the changelog gives it a date."""
+    version = re.search(r"(?m)^## \[(.*)\] - \d{4}-", (ROOT / "CHANGELOG.md").read_text())[1]
     assert setting(HEADLINE, "store kvstore").startswith(f"{version},")
     for result in (HEADLINE, EVERYDAY, SCALE_OUT, APPLICATIONS):
         assert re.match(r"\w+", setting(result, "kvstore"))[0] in setting(HEADLINE, "kvstore")
