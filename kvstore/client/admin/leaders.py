@@ -128,9 +128,10 @@ class AdminCall:
             self._in_flight += 1
             try:
                 response = await self._call_node(node, method, request, self._left_s())
-            except (Unauthenticated, PermissionDenied):
-                if self._in_flight == 1:
+            except (Unauthenticated, PermissionDenied) as refusal:
+                if self._in_flight == 1 or isinstance(request, admin_pb2.GetAccessRequest):
                     raise
+                self._problems[str(refusal)] = None
                 return False  # another attempt may have revoked the caller's rights, and succeed
             finally:
                 self._in_flight -= 1

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+from typing import Any
+
 import pytest
 
 from kvstore import BatchFailed, Outcome, PermissionDenied, Put
-from kvstore.client.admin.access import UserManager
+from kvstore.client.admin.access import GET_ACCESS, UserManager
 from kvstore.client.scan import range_ops
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.net.status import CallFailed, Code
+from kvstore.proof.simulation.runtime.channel import SimulatedChannel
 from kvstore.security.access import Access, Role, User
 from tests.simulation.access.site import Site
 from tests.simulation.stage import Program, key_in
@@ -104,3 +109,20 @@ def test_a_registration_that_could_not_be_renewed_is_refused_before_it_writes(
     assert owner.run(owner.kv.get("service/1")) is None
     with pytest.raises(PermissionDenied):
         writer.run(writer.kv.put("service/1", "here", if_exists=True))
+
+
+def test_a_user_who_is_no_admin_is_told_so_although_a_node_is_slow(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop, call = site.program(site.add_user(SHOP)), SimulatedChannel.call
+    slow = shop.run(shop.kv.cluster_map()).nodes[0].node_id
+
+    async def time_out(channel: Any, method: Any, request: Any, timeout_s: float) -> Any:
+        if method is GET_ACCESS and shop.sent[-1][0] == slow:
+            await asyncio.sleep(timeout_s)
+            raise CallFailed(Code.DEADLINE_EXCEEDED, "no response")
+        return await call(channel, method, request, timeout_s)
+
+    monkeypatch.setattr(SimulatedChannel, "call", time_out)
+    with pytest.raises(PermissionDenied):
+        shop.run(UserManager(shop.kv, timeout_s=5.0).new_token("shop"))
