@@ -159,7 +159,7 @@ groups:
         # The rounds leave out the time for reading and answering calls.
         expr: >-
           rate(kvstore_round_duration_seconds_sum[5m]) > 0.8
-          or rate(process_cpu_seconds_total{job="kvstore"}[5m]) > 0.9
+          or rate(kvstore_event_loop_cpu_seconds_total[5m]) > 0.8
         for: 15m
         labels: {severity: warning}
         annotations:

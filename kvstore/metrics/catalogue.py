@@ -75,7 +75,10 @@ def _count_silent_nodes(sources: MetricSources) -> int:
 
 
 def _lags(sources: MetricSources) -> dict[Labels, MetricValue]:
-    """Returns each follower's largest lag, in entries, over the groups that this node leads."""
+    """Returns each follower's largest lag, in entries, over the groups that this node leads.
+
+    A new replica counts once it has its snapshot. Until then, it seems to lack the whole log.
+    """
     this_node = sources.this_node
     cluster_map = this_node.host.meta.map
     lags: dict[Labels, MetricValue] = {}
@@ -84,7 +87,7 @@ def _lags(sources: MetricSources) -> dict[Labels, MetricValue]:
             continue
         for peer in replica.core.status().peers:
             node = cluster_map.replica(replica_of(peer.replica))
-            if node is not None:
+            if node is not None and (peer.match or peer.replica in replica.voters):
                 name = (node.node_id,)
                 lags[name] = max(lags.get(name, 0), peer.lag)  # type: ignore[type-var]
     return lags
@@ -375,6 +378,13 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "Duration of rounds. A round handles all that has arrived, for all groups.",
             lambda sources: sources.this_node.host.round_times,
             alert_when="`rate(…_sum)` comes near 1: the node's core is busy all the time.",
+        ),
+        MetricFamily(
+            "kvstore_event_loop_cpu_seconds_total",
+            MetricKind.COUNTER,
+            "Processor time of the event loop, without compactions and other threads.",
+            lambda _sources: time.thread_time(),
+            alert_when="Its rate comes near 1: the node is at its limit.",
         ),
         MetricFamily(
             "kvstore_event_loop_lag_seconds",

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import re
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from kvstore.cluster.ids import member_of
 from kvstore.metrics.catalogue import FAMILIES
 from kvstore.metrics.families import MetricFamily
 from kvstore.system.exposition import MetricKind, metric_lines
@@ -59,3 +62,18 @@ def test_labels_are_escaped() -> None:
 def test_a_scalar_metric_has_no_labels() -> None:
     family = MetricFamily("f", MetricKind.GAUGE, "Help.", lambda _: 7)
     assert list(family.lines(NOWHERE))[-1] == "f 7"
+
+
+@pytest.mark.parametrize(
+    ("is_voter", "match", "lags"), [(False, 0, []), (False, 10, [49_990]), (True, 0, [50_000])]
+)
+def test_a_new_replica_has_no_lag_until_its_snapshot_has_arrived(
+    is_voter: bool, match: int, lags: list[int]
+) -> None:
+    peer = SimpleNamespace(replica=member_of(2, 0), match=match, lag=50_000 - match)
+    leader, sources = Mock(voters={peer.replica} if is_voter else set()), Mock()
+    leader.core.status().peers = [peer]
+    sources.this_node.host.replicas = {1: leader}
+    (family,) = (each for each in ALL if each.name == "kvstore_raft_lag_entries")
+    found: Any = family.read(sources)
+    assert list(found.values()) == lags

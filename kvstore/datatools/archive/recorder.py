@@ -63,6 +63,7 @@ _USERS_EVERY_S: Final = 2.0
 _USERS_TIMEOUT_S: Final = 10.0
 _USERS_REFUSED_S: Final = 300.0
 """The pause of a backup that may not read the users. The nodes log each refusal."""
+_BASE: Final = "base"
 _RETENTION: Final = "retention"
 _TEMPORARY: Final = (Unavailable, ResourceExhausted, ScanExpired)
 _SETUP_ERRNOS: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR, errno.EEXIST)
@@ -261,7 +262,7 @@ class Recorder:
     async def _add_bases(self) -> NoReturn:
         while True:
             await self._next_base.reach(_NextBase.DUE)
-            await self._retry("base", self._add_base, _BASE_RETRY_S_MAX)
+            await self._retry(_BASE, self._add_base, _BASE_RETRY_S_MAX)
             self._next_base.set(_NextBase.NOT_DUE)
 
     async def _add_users(self, writer: UsersWriter) -> NoReturn:
@@ -452,7 +453,11 @@ class Recorder:
     ) -> T:
         """Repeats `step` until it succeeds, and reports its failures at most once a minute."""
         pause_s, reported_s = _RETRY_S_MIN, None
+        first_failed_s = failed_s = 0.0
         while True:
+            # A base can take hours. After a short outage, nothing shows that it will fail again.
+            if job == _BASE and failed_s - first_failed_s < pause_s_max:
+                self._failing.pop(job, None)
             try:
                 result = await step()
             except ClusterReplaced:
@@ -462,11 +467,14 @@ class Recorder:
                     raise
                 self._failures += 1
                 self._failing[job] = failure_of(problem)
+                failed_s = time.monotonic()
+                first_failed_s = first_failed_s or failed_s
                 if reported_s is None or time.monotonic() - reported_s > _REPEAT_ERROR_S:
                     reported_s = time.monotonic()
                     self._report(f"{job} failed, and will be tried again: {describe(problem)}")
             else:
-                if self._failing.pop(job, None):
+                self._failing.pop(job, None)
+                if reported_s is not None:
                     self._report(f"{job} works again")
                 return result
             await asyncio.sleep(pause_s)

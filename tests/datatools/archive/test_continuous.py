@@ -21,6 +21,7 @@ import pytest
 
 from kvstore import AsyncClient, Client, Fenced, LocalCluster
 from kvstore.cli.backups import restore_jobs
+from kvstore.cli.backups.backup_jobs import write_backup
 from kvstore.client.admin import changed_keys, increments
 from kvstore.datatools.archive import recorder as recorder_module
 from kvstore.datatools.archive.names import Cause, format_time
@@ -305,6 +306,28 @@ async def recording(cluster: LocalCluster, folder: Path, clock=now_ms):
     store = FillingStore(folder)
     async with recording_into(cluster, store, clock) as (kv, recorder):
         yield kv, store, recorder
+
+
+@pytest.mark.parametrize(("outage_s_min", "failing"), [(3600, {}), (0, {("base", "storage"): 1})])
+async def test_the_retry_of_a_base_counts_as_failing_only_after_a_long_outage(
+    clusters, folder, monkeypatch, outage_s_min, failing
+):
+    async def write_base(*arguments, **options):
+        seen.append(recorders[0].metrics().failing)
+        if len(seen) == 1:
+            raise OSError(errno.EIO, "no reply")
+        await write_backup(*arguments, **options)
+
+    def create_recorder(*arguments):
+        recorders.append(Recorder(*arguments))
+        return recorders[0]
+
+    seen, recorders = [], []
+    monkeypatch.setattr(recorder_module, "_BASE_RETRY_S_MAX", outage_s_min)
+    monkeypatch.setattr("tests.datatools.archive.conftest.write_backup", write_base)
+    monkeypatch.setattr("tests.datatools.archive.conftest.Recorder", create_recorder)
+    async with recording(clusters[0], folder):
+        assert seen[1] == failing
 
 
 @pytest.mark.parametrize("fault", ["is_full", "loses_replies"])

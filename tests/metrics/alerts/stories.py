@@ -123,6 +123,12 @@ def partitions_move_to_a_new_node_one_after_the_other(scene):
             scene.set(node, series, scene.pages[node][series] + 1 + scene.s // 180)
 
 
+@story(26)
+def compactions_use_another_core(scene):
+    scene.set("n1", "process_cpu_seconds_total", 1.5 * scene.s)
+    scene.set("n1", "kvstore_event_loop_cpu_seconds_total", scene.s / 2)
+
+
 @story(15)
 def a_node_is_removed(scene):
     scene.delete("n3")
@@ -236,6 +242,7 @@ def a_node_is_short_of_cpu_whenever_it_leads(scene):
 @story(26, "NodeBusy", instance="n1")
 def a_node_uses_a_whole_core(scene):
     scene.set("n1", "process_cpu_seconds_total", scene.s)
+    scene.set("n1", "kvstore_event_loop_cpu_seconds_total", 0.9 * scene.s)
     scene.set("n1", "kvstore_round_duration_seconds_sum", 0.65 * scene.s)
 
 
