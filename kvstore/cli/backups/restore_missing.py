@@ -19,7 +19,7 @@ from tempfile import NamedTemporaryFile
 from typing import IO, Final, NamedTuple
 
 from kvstore.backup.reader import BackupReader
-from kvstore.cli.backups.restore_source import Source, connection_options
+from kvstore.cli.backups.restore_source import Source, connection_options, suggest_earlier_state
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
@@ -79,6 +79,8 @@ def restore_missing(options: Options, source: Source, args: Namespace) -> int:
         if not repair.has_helped and _lacks_lost_keys(saved, older):
             raise InvalidArgument(f"nothing was restored, because {advice}")
         print_message(advice)
+    elif source.until_ms and args.at is None and not (repair.has_helped or cluster.recovery_index):
+        suggest_earlier_state(source, "the newest state has no key that the cluster lacks")
     with reporting_applied_write():
         options.show(asdict(repair.counts), _summary(repair.counts, saved))
     return ExitCode.DONE

@@ -8,7 +8,7 @@ from functools import partial
 
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_cluster import continue_revisions
-from kvstore.cli.backups.restore_source import Source, connection_options
+from kvstore.cli.backups.restore_source import Source, connection_options, suggest_earlier_state
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
@@ -35,6 +35,8 @@ def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
             plan = options.run_transfer(
                 lambda client: replacement.plan(client, partial(advance, 0))
             )
+        if not any(plan.counts.values()):
+            suggest_earlier_state(source, "the backup has no key with this prefix")
         if args.replace and not _is_confirmed(plan, prefix, args):
             print_message("nothing was changed")
             return ExitCode.NO

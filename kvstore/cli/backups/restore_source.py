@@ -40,6 +40,12 @@ class Source(NamedTuple):
     was chosen."""
 
 
+def suggest_earlier_state(source: Source, finding: str) -> None:
+    """Prints why a restore has found nothing to do, and where deleted keys may be."""
+    earlier = "an older backup" if source.until_ms is None else "an earlier time with --at"
+    print_message(f"{finding}. To bring back deleted keys, choose {earlier}, or see kvstore undo")
+
+
 def connection_options(args: Namespace) -> str:
     """Returns the typed options that select a cluster and log in, each after a space.
 

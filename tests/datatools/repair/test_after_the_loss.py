@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import shlex
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
 
 from kvstore import Client, LocalCluster
 from kvstore.cli.backups import restore_jobs
+from kvstore.datatools.archive.repair.later import LaterKeys
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Timeline
 from tests.conftest import Command
@@ -84,6 +87,34 @@ def test_keys_that_were_deleted_between_two_recoveries_prove_no_loss(scene: Scen
         scene.kv.delete("session")
         record_present(scene)
     assert "may have deleted" in scene.repair("archive")
+
+
+def test_keys_that_another_repair_writes_meanwhile_are_not_reported_as_deleted(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def after_the_other_repair(later: LaterKeys, keys: Collection[bytes]) -> set[bytes]:
+        await asyncio.to_thread(scene.kv.put_many, LOST)
+        return await among(later, keys)
+
+    scene.kv.put_many(LOST)
+    scene.run("backup", "earlier.backup")
+    scene.kv.delete_many(LOST)
+    scene.recover()
+    among = LaterKeys.among
+    monkeypatch.setattr(LaterKeys, "among", after_the_other_repair)
+    assert scene.repair("earlier.backup").endswith("and kept 20 that the cluster has\n")
+
+
+def test_a_newest_state_that_already_has_the_deletion_points_to_an_earlier_time(
+    command: Command, tmp_path: Path
+) -> None:
+    with LocalCluster(nodes=1, partitions=1) as cluster:
+        with backing_up(archive := tmp_path / "archive", *at(cluster)):
+            pass
+        for flag in ("--prefix=order/", "--missing-in=0"):
+            finished = command("restore", str(archive), flag, *at(cluster))
+            assert finished.code == 0
+            assert "an earlier time with --at" in finished.err
 
 
 def test_a_later_file_is_refused_unless_it_repairs_a_later_mistake(scene: Scene) -> None:

@@ -106,9 +106,12 @@ class Repair:
     async def _put(self, keys: Sequence[bytes]) -> None:
         found = await self._client.get_many_records(keys)
         lost = {key: row for key in keys if (row := self._row_to_write(key, found.get(key)))}
-        for key in await self._deleted_later(lost.keys() - found.keys()):
-            self.counts.deleted_later += 1
-            del lost[key]
+        if changed := await self._deleted_later(lost.keys() - found.keys()):
+            # A program, or another repair, may have written some of them since they were read.
+            written = len(await self._client.get_many(sorted(changed)))
+            self.counts.kept += written
+            self.counts.deleted_later += len(changed) - written
+            lost = {key: row for key, row in lost.items() if key not in changed}
         await self._save_all([(key, found[key]) for key in lost if key in found])
         large = {key for key, row in lost.items() if collection_id_in(row.value)}
         await gather_all(
