@@ -84,12 +84,14 @@ async def fetch_rights(core: ClientCore, timeout_s: float | None = None) -> OwnR
     return last.rights
 
 
-async def may_read(core: ClientCore, key: bytes) -> bool:
+async def may_read(core: ClientCore, key: bytes, deadline_s: float) -> bool:
     """Returns False if the user may not read the stored `key`. Relies on a recent yes."""
-    last = core.shared(_LastAnswer)
-    if get_running_loop().time() < last.until_s and last.rights.may_read(key):
+    last, now_s = core.shared(_LastAnswer), get_running_loop().time()
+    if now_s < last.until_s and last.rights.may_read(key):
         return True
-    return (await fetch_rights(core)).may_read(key)
+    return (await fetch_rights(core, min(max(deadline_s - now_s, 0.001), core.timeout_s))).may_read(
+        key
+    )
 
 
 async def needs_login(core: ClientCore) -> bool:

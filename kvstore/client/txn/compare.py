@@ -138,7 +138,7 @@ async def _confirm_rejection(
         return
     await run.wait_until_resolved()
     # An outdated fencing token stays outdated. The user may be allowed only to write the key.
-    if not isinstance(problem, Fenced) and await may_read(core, key):
+    if not isinstance(problem, Fenced) and await may_read(core, key, deadline_s):
         with suppress(PermissionDenied):
             record = await read_record(dispatcher, key, deadline_s)
             causes, problem = explain_rejection(parts[partition], key, record, len(prefix))

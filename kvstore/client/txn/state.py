@@ -472,7 +472,8 @@ class TxnState:
             return
         has_revisions = not (self._ranges or self._conditions or None in self._read_set.values())
         # Unchanged revisions held throughout, and an outdated fencing token stays outdated.
-        if not (has_revisions or isinstance(problem, Fenced)) and await may_read(self._core, key):
+        is_explained = has_revisions or isinstance(problem, Fenced)
+        if not is_explained and await may_read(self._core, key, self._context[1]):
             dispatcher, deadline_s = self._context
             with suppress(PermissionDenied):  # the user may only write the key
                 record = await read_record(dispatcher, key, deadline_s)

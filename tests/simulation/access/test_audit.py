@@ -227,7 +227,7 @@ def test_watches_and_a_near_cache_do_not_try_the_keys_between_their_own(site: Si
 
 def test_a_failed_condition_on_a_write_only_key_is_not_followed_by_a_read(site: Site) -> None:
     app = site.program(site.add_user(Role("app", (b"in/",), (b"out/",))))
-    absent, written = key_in(0, "in/"), key_in(1, "out/")
+    absent, written = key_in(1, "in/"), key_in(0, "out/")  # the last partition decides
     app.run(app.kv.put(written, "1"))
 
     async def in_transaction() -> None:

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from kvstore import BatchFailed, Outcome, PermissionDenied, Put
+from kvstore import BatchFailed, Compare, KVStoreError, Outcome, PermissionDenied, Put
 from kvstore.client.admin.access import GET_ACCESS, UserManager
+from kvstore.client.rights import GET_RIGHTS
 from kvstore.client.scan import range_ops
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
@@ -126,3 +127,29 @@ def test_a_user_who_is_no_admin_is_told_so_although_a_node_is_slow(
     monkeypatch.setattr(SimulatedChannel, "call", time_out)
     with pytest.raises(PermissionDenied):
         shop.run(UserManager(shop.kv, timeout_s=5.0).new_token("shop"))
+
+
+def test_asking_for_rights_does_not_keep_a_transaction_long_past_its_timeout(
+    site: Site, owner: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    taken, absent, call = key_in(0, "seat/"), key_in(1, "closed/"), SimulatedChannel.call
+    owner.run(owner.kv.put(taken, "1"))
+    asked = []
+
+    async def time_out(channel: Any, method: Any, request: Any, timeout_s: float) -> Any:
+        if method is GET_RIGHTS:
+            asked.append(timeout_s)
+            await asyncio.sleep(timeout_s)
+            raise CallFailed(Code.DEADLINE_EXCEEDED, "no response")
+        return await call(channel, method, request, timeout_s)
+
+    async def book() -> float:
+        clock = asyncio.get_running_loop().time
+        began_s, seat = clock(), Put(taken, "2", if_absent=True)
+        with pytest.raises(KVStoreError):
+            await owner.kv.transaction([Compare.absent(absent)], [seat], timeout_s=0.3)
+        return clock() - began_s
+
+    monkeypatch.setattr(SimulatedChannel, "call", time_out)
+    assert owner.run(book()) < 0.6
+    assert asked
