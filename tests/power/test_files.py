@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvstore.cli.backups.restore_jobs import _saving_replaced
+from kvstore.cli.backups.restore_missing import _saving_replaced
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.durable import sync_directory
 from kvstore.local import gateways
@@ -95,7 +95,7 @@ def test_the_values_that_a_repair_replaces_survive(
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(disk.folder))
     with _saving_replaced() as save:
-        save([(b"key", SimpleNamespace(value=b"the only copy"))])
+        save([SimpleNamespace(key=b"key", value=b"the only copy")])
     cut_power([disk])
     (saved,) = disk.folder.glob("replaced-*")
     assert b"the only copy" in saved.read_bytes()
