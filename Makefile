@@ -1,4 +1,5 @@
 # `make` without a target lists the targets. Needs only make and Python 3.11 to 3.14.
+# The durations of the tests are those on two slow cores of 2 GHz.
 # To choose the interpreter: make test PYTHON=python3.14. By default, the first supported of PYTHONS.
 PYTHON ?=
 VENV := .venv
@@ -111,10 +112,10 @@ PYTEST := $(BIN)/python -m pytest --dist worksteal
 TOOLS := tests/proof tests/mutants tests/checks
 WITHOUT_TOOLS := $(TOOLS:%=--ignore %)
 
-test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (3 minutes)
+test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (7 minutes)
 	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) --without-large-packages -m 'not slow and not chaos'
 
-test-all: test test-slow test-tools ## Run test, test-slow and test-tools (45 minutes; installs 1.4 GB; needs a C compiler)
+test-all: test test-slow test-tools ## Run test, test-slow and test-tools (50 minutes; installs 1.4 GB; needs a C compiler)
 
 # pytest exits with 5 if all of the selected tests are nightly or chaos tests.
 test-changed: check ## Run make check, and the tests of the packages changed since BASE (BASE=main)
@@ -122,21 +123,21 @@ test-changed: check ## Run make check, and the tests of the packages changed sin
 		echo "tests for the changes since $(BASE): $${tests:-none}"; \
 		test -z "$$tests" || $(PYTEST) --numprocesses 4 -m 'not nightly and not chaos' $$tests || test $$? = 5
 
-test-slow: test-no-clock test-real-clock ## Run the other tests of the product, with a sample of each campaign (35 minutes)
+test-slow: test-no-clock test-real-clock ## Run the other tests of the product, with a sample of each campaign (40 minutes)
 
 SLOW := slow and not nightly and not chaos
-test-no-clock: $(READY_DEV) ## Run the part of test-slow that is pure or simulated (7 minutes)
+test-no-clock: $(READY_DEV) ## Run the part of test-slow that is pure or simulated (10 minutes)
 	$(PYTEST) --numprocesses 2 $(WITHOUT_TOOLS) -m '$(SLOW) and no_clock'
 
 # Each file runs in one worker, so that its tests share one cluster.
-test-real-clock: $(READY_DEV) ## Run the rest of test-slow, mostly on real nodes (20 minutes)
+test-real-clock: $(READY_DEV) ## Run the rest of test-slow, mostly on real nodes (28 minutes)
 	$(PYTEST) --numprocesses 5 --dist loadfile --no-loadscope-reorder --longest-first \
 		$(WITHOUT_TOOLS) -m '$(SLOW) and not no_clock'
 
-test-nightly: $(READY_DEV) ## Run the rest of the campaigns in tests/nightly.toml (20 minutes)
+test-nightly: $(READY_DEV) ## Run the rest of the campaigns in tests/nightly.toml (35 minutes)
 	$(PYTEST) --numprocesses 4 -m 'nightly and not chaos'
 
-test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge, the mutants and this Makefile (3 minutes)
+test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge, the mutants and this Makefile (4 minutes)
 	$(PYTEST) --numprocesses 2 $(TOOLS)
 
 slow-list: $(READY_DEV) ## Time the tests on an otherwise idle machine, and update tests/slow.txt (10 minutes)
@@ -259,7 +260,7 @@ $(RELEASED)/.ready: $(VENV)/pyvenv.cfg
 	$(RELEASED_PYTHON) -m pip install --quiet $(RELEASED)/source
 	@touch $@
 
-test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an earlier release under load (6 minutes; RELEASE=)
+test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an earlier release under load (8 minutes; RELEASE=)
 	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
 		tests/compat/test_rolling_upgrade.py tests/compat/test_shared_backup.py -m chaos -k '$(UPGRADES)'
 
