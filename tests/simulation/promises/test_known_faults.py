@@ -93,7 +93,7 @@ def test_a_range_delete_that_is_sent_anew_is_found(monkeypatch):
             except OutcomeUnknown:
                 await delete_key(key, 4 * timeout_s)
                 deleted += 1
-        return deleted
+        return deleted, None
 
     monkeypatch.setattr(range_ops, "_delete_page", delete_page)
     assert " batch" in first_failure(monkeypatch, Feature.BATCH, Feature.PUT)
