@@ -123,10 +123,10 @@ test-changed: check ## Run make check, and the tests of the packages changed sin
 		echo "tests for the changes since $(BASE): $${tests:-none}"; \
 		test -z "$$tests" || $(PYTEST) --numprocesses 4 -m 'not nightly and not chaos' $$tests || test $$? = 5
 
-test-slow: test-no-clock test-real-clock ## Run the other tests of the product, with a sample of each campaign (40 minutes)
+test-slow: test-no-clock test-real-clock ## Run the other tests of the product, with a sample of each campaign (39 minutes)
 
 SLOW := slow and not nightly and not chaos
-test-no-clock: $(READY_DEV) ## Run the part of test-slow that is pure or simulated (10 minutes)
+test-no-clock: $(READY_DEV) ## Run the part of test-slow that is pure or simulated (11 minutes)
 	$(PYTEST) --numprocesses 2 $(WITHOUT_TOOLS) -m '$(SLOW) and no_clock'
 
 # Each file runs in one worker, so that its tests share one cluster.
