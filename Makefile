@@ -288,6 +288,7 @@ check: $(READY_DEV) ## Check lint, types, import rules, generated code, generate
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+	$(BIN)/python -m tools.check_boundaries
 	$(BIN)/python tools/generate_proto.py --check
 	$(BIN)/python -m tools.generate_api_docs --check
 	$(BIN)/python -m tools.generate_commands_page --check

@@ -13,7 +13,7 @@ slowly, until the delay is near TARGET_S. Clients also earn tickets by work that
 Nodes decide what is an overload, and clients do not guess. A client that judged by the time of its
 calls would take distance, a slow disk or a failover for an overload, and would hold work back in
 vain. So a busy node reports its delay, and only that report lengthens the client's timers
-(client/transport/node_delays.py). A node that is silent reports nothing, and is left as quickly as
+(client/transport/node_health.py). A node that is silent reports nothing, and is left as quickly as
 ever.
 """
 

@@ -34,17 +34,15 @@ class AsyncAdmin(ClientBase[V]):
 
         full = self._full_key(key)
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
-        routing = dispatcher.routing
-        routing.limits.check_key(full)
+        cluster = dispatcher.cluster
+        cluster.limits.check_key(full)
         partition = dispatcher.partition_of(full)
-        route = routing.routes[partition]
-        addresses = [routing.nodes[replica].address for replica in route.replicas]
         with suppress(TimeoutError):
             async with asyncio.timeout_at(deadline_s):
-                await dispatcher.refresher.ask_for_leader(partition, addresses)
-        nodes = routing.nodes
-        leader = None if route.leader is None else nodes[route.leader].node_id
-        replicas = tuple(nodes[replica].node_id for replica in route.replicas)
+                await cluster.ask_for_leader(partition)
+        nodes, known = cluster.nodes, cluster.leader_of(partition)
+        leader = None if known is None else nodes[known].node_id
+        replicas = tuple(nodes[replica].node_id for replica in cluster.replicas_of(partition))
         return Location(as_bytes("key", key), partition, leader, replicas)
 
     async def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
@@ -66,8 +64,10 @@ class AsyncAdmin(ClientBase[V]):
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
-        cluster_map = dispatcher.routing.map
-        return await fetch_hot_keys(dispatcher.connections, cluster_map, by, limit, remaining_s)
+        cluster_map = dispatcher.cluster.map
+        return await fetch_hot_keys(
+            dispatcher.cluster.connections, cluster_map, by, limit, remaining_s
+        )
 
     async def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
         """Returns each node's metrics (docs/reference/metrics.md). Unreachable nodes are marked."""
@@ -75,12 +75,14 @@ class AsyncAdmin(ClientBase[V]):
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
-        return await fetch_metrics(dispatcher.connections, dispatcher.routing.map, remaining_s)
+        return await fetch_metrics(
+            dispatcher.cluster.connections, dispatcher.cluster.map, remaining_s
+        )
 
     async def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:
         """Returns the current cluster map: all nodes, and the partitions that they hold."""
         dispatcher, _ = await self._core.begin_with_fresh_map(timeout_s)
-        return dispatcher.routing.map
+        return dispatcher.cluster.map
 
     async def backup(
         self, partition: int, *, timeout_s: float | None = None
@@ -115,9 +117,9 @@ class AsyncAdmin(ClientBase[V]):
         from kvstore.client.admin.scrub import ScrubRun  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, _ = await self._core.begin_with_fresh_map(timeout_s)
-        cluster_map = dispatcher.routing.map
+        cluster_map = dispatcher.cluster.map
         run = ScrubRun(
-            dispatcher.connections,
+            dispatcher.cluster.connections,
             cluster_map,
             _groups_to_scrub(partitions, len(cluster_map.partitions)),
             newest_map=partial(self.cluster_map, timeout_s=timeout_s),
@@ -171,7 +173,7 @@ class AsyncAdmin(ClientBase[V]):
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         newest_map = partial(self.cluster_map, timeout_s=timeout_s)
-        run = ReshapeCall(dispatcher.connections, newest_map, deadline_s)
+        run = ReshapeCall(dispatcher.cluster.connections, newest_map, deadline_s)
         return await run.run(change, node_id, dry_run=dry_run)
 
     async def configure(
@@ -191,9 +193,9 @@ class AsyncAdmin(ClientBase[V]):
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         if replicas is None and value_bytes_max is None:
-            return dispatcher.routing.map.settings
+            return dispatcher.cluster.map.settings
         newest_map = partial(self.cluster_map, timeout_s=timeout_s)
-        call = ConfigureCall(dispatcher.connections, newest_map, deadline_s)
+        call = ConfigureCall(dispatcher.cluster.connections, newest_map, deadline_s)
         return await call.run(replicas, value_bytes_max)
 
     async def _place_leaders(self, node_id: str, timeout_s: float | None) -> LeaderPlacement:
@@ -201,7 +203,9 @@ class AsyncAdmin(ClientBase[V]):
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         newest_map = partial(self.cluster_map, timeout_s=timeout_s)
-        return await PreferLeadersCall(dispatcher.connections, newest_map, deadline_s).run(node_id)
+        return await PreferLeadersCall(dispatcher.cluster.connections, newest_map, deadline_s).run(
+            node_id
+        )
 
 
 def _groups_to_scrub(partitions: Sequence[int] | None, count: int) -> list[GroupId]:

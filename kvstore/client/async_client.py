@@ -219,7 +219,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
             )
             calls = self._key_calls
             dispatcher, deadline_s = calls.begin_nowait(timeout_s) or await calls.begin(timeout_s)
-            limits = dispatcher.routing.limits
+            limits = dispatcher.cluster.limits
             limits.check_key(full_key)
             if len(data) > limits.value_bytes_max:
                 (await fresh_limits(dispatcher, deadline_s)).check_value(data)
@@ -413,7 +413,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         key = self._full_key(key)
         dispatcher, deadline_s = await self._core.begin(timeout_s)
         change = to_mutation(operation, None)
-        kind, argument = encode_mutation(key, change, dispatcher.routing.limits)
+        kind, argument = encode_mutation(key, change, dispatcher.cluster.limits)
         revision, extra = await dispatcher.renew(kind, key, argument, deadline_s)
         return result_of(operation, revision, extra)
 
@@ -450,7 +450,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
 
         async def write(limits: Limits) -> R:
             kind, argument = encode_mutation(key, change, limits)
-            if dispatcher.routing.map.level < LEVEL:
+            if dispatcher.cluster.level < LEVEL:
                 await require_support(dispatcher, deadline_s, (change,))
             result = await dispatcher.write(kind, key, argument, deadline_s, receipts)
             revision, extra = (result, None) if isinstance(result, int) else result
@@ -537,7 +537,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         async def write(limits: Limits) -> TransactionResult:
             transaction = checked_transaction(self._prefix, compare, then, otherwise, fence, limits)
             branches = (tuple(then), tuple(otherwise))
-            if dispatcher.routing.map.level < LEVEL:
+            if dispatcher.cluster.level < LEVEL:
                 writes = (each for each in chain(*branches) if isinstance(each, Write))
                 await require_support(dispatcher, deadline_s, map(to_mutation, writes))
             keys = transaction.keys()

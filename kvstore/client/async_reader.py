@@ -178,7 +178,7 @@ class AsyncReader(ClientBase[V]):
             full: bytes = key if type(key) is self._raw_key_type else self._full_key(key)  # type: ignore[assignment]
             calls = self._key_calls
             dispatcher, deadline_s = calls.begin_nowait(timeout_s) or await calls.begin(timeout_s)
-            dispatcher.routing.limits.check_key(full)
+            dispatcher.cluster.limits.check_key(full)
             record = await dispatcher.read(full, deadline_s)
         else:
             near = self._near_cache
@@ -226,7 +226,7 @@ class AsyncReader(ClientBase[V]):
                 return near.record(entry)
             return (await self._read_at_level(full, *read_section_for(consistency), timeout_s))[0]
         dispatcher, deadline_s = await self._key_calls.begin(timeout_s)
-        dispatcher.routing.limits.check_key(full)
+        dispatcher.cluster.limits.check_key(full)
         return await dispatcher.read(full, deadline_s)
 
     async def _read_at_level(
@@ -238,7 +238,7 @@ class AsyncReader(ClientBase[V]):
         """
         calls = self._key_calls
         dispatcher, deadline_s = calls.begin_nowait(timeout_s) or await calls.begin(timeout_s)
-        dispatcher.routing.limits.check_key(key)
+        dispatcher.cluster.limits.check_key(key)
         pending = dispatcher.query(kind, dispatcher.partition_of(key), key, deadline_s, bound)
         found: tuple[bytes | None, Receipt]
         # TTL reads return no values, so they bypass the near cache.
@@ -377,7 +377,7 @@ class AsyncReader(ClientBase[V]):
         dispatcher = self._core.dispatcher
         if dispatcher is None or not dispatcher.partitions:
             return 0
-        return dispatcher.routing.seen_indexes[dispatcher.partition_of(self._full_key(key))]
+        return dispatcher.cluster.seen_indexes[dispatcher.partition_of(self._full_key(key))]
 
     # --- ranges of keys
 
@@ -483,7 +483,7 @@ class AsyncReader(ClientBase[V]):
     async def unpin(self, cursor: str, *, timeout_s: float | None = None) -> None:
         """Releases the snapshots that a scan's `pin` kept open, which invalidates `cursor`."""
         dispatcher, _ = await self._core.begin(timeout_s)
-        found, cluster_id = decoded_cursor(cursor), dispatcher.routing.header[0]
+        found, cluster_id = decoded_cursor(cursor), dispatcher.cluster.id
         if not found.view:
             raise InvalidArgument("the cursor does not belong to a pinned consistent scan")
         if found.cluster_id != cluster_id:

@@ -68,7 +68,7 @@ class ClientBase(Generic[V]):
     def _is_overloaded(self) -> bool:
         """Returns whether a node has recently said that it is overloaded."""
         dispatcher = self._core.dispatcher
-        return dispatcher is not None and bool(dispatcher.delays.overloaded())
+        return dispatcher is not None and dispatcher.cluster.is_overloaded
 
     def _assumed_rights(self) -> OwnRights:
         """Returns the rights to assume until the cluster has been asked: all."""

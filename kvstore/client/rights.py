@@ -73,7 +73,7 @@ async def fetch_rights(core: ClientCore, timeout_s: float | None = None) -> OwnR
     if core.login is NO_LOGIN and core.tls is None:
         return OwnRights()
     dispatcher, deadline_s = await core.begin(timeout_s)
-    addresses = [node.address for node in dispatcher.routing.map.nodes]
+    addresses = [node.address for node in dispatcher.cluster.map.nodes]
     response = await _ask(core, dispatcher, addresses, deadline_s - dispatcher.loop.time())
     last = core.shared(_LastAnswer)
     last.rights, last.until_s = OwnRights(), dispatcher.loop.time() + _REMEMBERED_S
@@ -105,7 +105,7 @@ async def _ask(
 ) -> pb.GetRightsResponse | None:
     """Returns the first response of a few nodes, or None. Raises Unauthenticated."""
     responses: list[pb.GetRightsResponse] = []
-    connections, timeout_s = dispatcher.connections, max(0.001, min(_TIMEOUT_S, left_s / 2))
+    connections, timeout_s = dispatcher.cluster.connections, max(0.001, min(_TIMEOUT_S, left_s / 2))
 
     async def attempt(address: str) -> bool:
         try:

@@ -22,6 +22,7 @@ from kvstore import (
     Unauthenticated,
     Unavailable,
 )
+from kvstore.client import gateway_hooks
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.http.capacity import Quota
 from kvstore.http.etags import ETags
@@ -82,7 +83,7 @@ class Logins:
     async def cluster_allows_anonymous(self) -> bool:
         """Returns whether the cluster accepts callers without a token. Raises Unavailable."""
         async with self._connect(None) as client:
-            if await client._needs_login():
+            if await gateway_hooks.needs_login(client):
                 return False
             try:
                 await client.cluster_map()
@@ -154,7 +155,8 @@ class Logins:
     async def _add(self, token: str | None) -> None:
         client = self._connect(token)
         try:
-            if token is None and await client._needs_login():  # spares the audit log a refusal
+            # Asking first spares the audit log a refusal.
+            if token is None and await gateway_hooks.needs_login(client):
                 raise Unauthenticated(_LOGIN_REQUIRED)
             cluster = await self._first_map(client)
             if token is None and not self._allows_anonymous:

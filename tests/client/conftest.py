@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.dispatch import lane, routing
 from kvstore.client.sync import direct
+from kvstore.client.transport import node_health
 from kvstore.net.http2 import calls
 from tests.client.background import BackgroundCluster, in_background
 from tests.client.fake_cluster import FakeCluster, running
@@ -42,14 +42,14 @@ async def kv(cluster: FakeCluster) -> AsyncIterator[AsyncClient]:
 @pytest.fixture
 def no_late_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     """Session and stale reads avoid no replica, even if a garbage collection delays one."""
-    monkeypatch.setattr(routing, "LATE_READ_S_MIN", 60.0)
+    monkeypatch.setattr(node_health, "LATE_READ_S_MIN", 60.0)
 
 
 @pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """No call ever counts as overdue, so operations stay queued behind it on a slow machine too."""
-    monkeypatch.setattr(lane, "OVERDUE_S_MIN", 60.0)
-    monkeypatch.setattr(lane, "OVERDUE_S_MAX", 60.0)
+    monkeypatch.setattr(node_health, "OVERDUE_S_MIN", 60.0)
+    monkeypatch.setattr(node_health, "OVERDUE_S_MAX", 60.0)
     monkeypatch.setattr(direct, "TIMEOUT_S", 60.0)
 
 

@@ -1,7 +1,7 @@
 """The time constants that wait for each other keep their order.
 
 Times are in seconds. The timers for slow calls, connections and leases grow while a node reports a
-delay (client/transport/node_delays.py).
+delay (client/transport/node_health.py).
 
 - `connection.HEAD_START_S` 0.1 ends before `RELAY_AFTER_S` 0.25, so that endpoints are tried before
   relays.
@@ -22,7 +22,7 @@ delay (client/transport/node_delays.py).
 - `lease.RENEW_EVERY_S` 0.5 ends before `LEASE_S_MIN` 3, so that a large commit keeps its locks.
 - `lease.RENEW_EVERY_S_MAX` 1.5 ends before the node's `steps.INTENT_MS_MAX` 2, so that a slow
   commit is not aborted.
-- the node's `overload.ANNOUNCE_EVERY_S` 10 ends before `node_delays.REPORT_S_MAX` 15, so that an
+- the node's `overload.ANNOUNCE_EVERY_S` 10 ends before `node_health.REPORT_S_MAX` 15, so that an
   idle client knows of an overload.
 - `lock_wait._QUEUED_PAUSE_S_MAX` 9 ends before `lock_queue.MARKER_TTL_S_MIN` 10, so that a lock
   keeps its queue.
@@ -39,7 +39,7 @@ from kvstore.client.dispatch import core, hedging
 from kvstore.client.lock import lock_queue, lock_wait, renewals
 from kvstore.client.snapshot import views
 from kvstore.client.sync import background, direct
-from kvstore.client.transport import channel, connection, map_refresh, node_delays, retry
+from kvstore.client.transport import channel, connection, map_refresh, node_health, retry
 from kvstore.client.txn import lease
 from kvstore.client.watch import feed, poll
 from kvstore.codec import steps
@@ -76,7 +76,7 @@ def test_an_idle_poll_ends_before_the_near_cache_is_bypassed() -> None:
 def test_renewals_come_before_expiry() -> None:
     assert lease.RENEW_EVERY_S < lease.LEASE_S_MIN
     assert lease.RENEW_EVERY_S_MAX < steps.INTENT_MS_MAX / 1000
-    assert overload.ANNOUNCE_EVERY_S < node_delays.REPORT_S_MAX
+    assert overload.ANNOUNCE_EVERY_S < node_health.REPORT_S_MAX
     assert lock_wait._QUEUED_PAUSE_S_MAX < lock_queue.MARKER_TTL_S_MIN
     assert views.KEEP_ALIVE_EVERY_S < cluster_snapshots.IDLE_S_MAX
 

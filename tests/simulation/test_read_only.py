@@ -361,7 +361,7 @@ def test_without_a_majority_nothing_is_reported_as_done(stage: Stage, program: P
 
 
 def test_a_client_that_only_knows_denials_gets_a_final_error(
-    program: Program, monkeypatch: pytest.MonkeyPatch
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     handle = Responses.on_response
 
@@ -370,6 +370,7 @@ def test_a_client_that_only_knows_denials_gets_a_final_error(
         handle(responses, parts, response)
 
     monkeypatch.setattr(Responses, "on_response", as_release_0_3_0)
+    program = stage.program()
     program.run(freeze(program.kv))
     with pytest.raises(PermissionDenied, match=f"read-only.*{REASON}"):
         program.run(program.kv.put(KEYS[0], "2"))

@@ -111,6 +111,7 @@ def test_a_reader_of_an_absent_key_sees_no_state_that_never_existed(
         keys = sorted(keys, key=lambda key: key != FIRST.encode())
         return (keys[at : at + keys_per_request] for at in range(0, len(keys), keys_per_request))
 
+    monkeypatch.setattr("kvstore.client.txn.contents.slices_of", slices_of)
     monkeypatch.setattr("kvstore.client.txn.state.slices_of", slices_of)
     reader, writer, other = stage.program(), stage.program(), stage.program()
     txn = begin(reader)

@@ -67,7 +67,7 @@ async def _serve(process: GatewayProcess) -> None:
 async def _first_map(client: AsyncClient) -> ClusterMap:
     """Connects `client`, and returns its map. `cluster_map` would pause, and fetch a second one."""
     dispatcher, _ = await client._core.begin(None)
-    return dispatcher.routing.map
+    return dispatcher.cluster.map
 
 
 def _health_checks(options: Options, stack: AsyncExitStack) -> Callable[[], list[Probe]]:

@@ -256,20 +256,20 @@ class UserManager:
         dispatcher, _ = await self._core.begin(self._timeout_s)
         responses = await asyncio.gather(
             *(
-                _status_of(dispatcher.connections.to(node.address))
-                for node in dispatcher.routing.map.nodes
+                _status_of(dispatcher.cluster.connections.to(node.address))
+                for node in dispatcher.cluster.map.nodes
             )
         )
         return all(response is None or response.access_epoch >= epoch for response in responses)
 
     async def _call(self, method: Method[Q, R], request: Q) -> R:
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(self._timeout_s)
-        run = AccessCall(dispatcher.connections, self._newest_map, deadline_s)
+        run = AccessCall(dispatcher.cluster.connections, self._newest_map, deadline_s)
         return await run.run(method, request)
 
     async def _newest_map(self) -> ClusterMap:
         dispatcher, _ = await self._core.begin_with_fresh_map(self._timeout_s)
-        return dispatcher.routing.map
+        return dispatcher.cluster.map
 
 
 def user_message(user: User, *, with_hashes: bool) -> pb.User:

@@ -131,7 +131,7 @@ async def partition_events(
     if not 0 <= partition < dispatcher.partitions:
         raise InvalidArgument(f"partition is {partition}; there are {dispatcher.partitions}")
     request = admin_pb2.BackupRequest(
-        cluster_id=dispatcher.routing.header[0],
+        cluster_id=dispatcher.cluster.id,
         partition_id=partition,
         snapshot_id=0 if views is None else views.snapshot_id,
     )
@@ -141,11 +141,13 @@ async def partition_events(
     failure: AttemptFailure | None = None
     while True:
         node = (
-            dispatcher.routing.presumed_leader(partition)
+            dispatcher.cluster.presumed_leader(partition)
             if views is None
             else views.nodes[partition]
         )
-        address = await dispatcher.connections.to(node.address).reachable_address(CONNECT_TIMEOUT_S)
+        address = await dispatcher.cluster.connections.to(node.address).reachable_address(
+            CONNECT_TIMEOUT_S
+        )
         begun = False
         try:
             chunks = _stream_from_node(
@@ -174,7 +176,7 @@ async def partition_events(
             failures = 1
             deadline_s = loop.time() + timeout_s
         if failure.verdict is not RetryVerdict.OVERLOADED:
-            dispatcher.routing.avoid_replica(partition, node.replica)
+            dispatcher.cluster.avoid_replica(partition, node.replica)
         pause_s = backoff_s(failures + 3, core.random)
         if loop.time() + pause_s >= deadline_s:
             raise failure.error()
@@ -208,7 +210,7 @@ async def _stream_from_node(
     partition = PartitionId(request.partition_id)
     tally = SectionVerifier(partition, dispatcher.partitions)
     headers = (*core.login.headers, (NODE_KEY, node.node_id))
-    attempts = ATTEMPTS_PER_NODE * len(dispatcher.routing.nodes)
+    attempts = ATTEMPTS_PER_NODE * len(dispatcher.cluster.nodes)
     idle_timeouts, silence_s = IdleTimeouts(dispatcher.loop), max(timeout_s, CHUNK_TIMEOUT_S_MIN)
     async with (
         _connect_to_node(node, address, core.tls, headers) as link,

@@ -194,7 +194,7 @@ class Increments:
         """Raises ClusterReplaced if earlier calls have met only another cluster. Those calls raise
         Unavailable, as in an outage."""
         dispatcher, _deadline_s = await self._core.begin(None)
-        dispatcher.routing.require_own_cluster()
+        dispatcher.cluster.require_own_cluster()
 
     async def wait_for_change(self) -> None:
         """Waits until the next mark is known to have changes, or to raise an error."""
@@ -252,4 +252,4 @@ class Increments:
 
     async def _cluster_map(self) -> ClusterMap:
         dispatcher, _deadline_s = await self._core.begin_with_fresh_map(None)
-        return dispatcher.routing.map
+        return dispatcher.cluster.map

@@ -76,7 +76,7 @@ async def set_read_only(
     """
     request = _request(ReadOnlyPrefix(prefix, owner, reason))
     if not (await _run(client, _Progress(request))).versions:
-        advice = upgrade_advice((await client._core.begin(None))[0].routing.map)
+        advice = upgrade_advice((await client._core.begin(None))[0].cluster.map)
         raise InvalidArgument(f"a read-only prefix needs release 0.4.0 on all nodes: {advice}")
 
 
@@ -141,17 +141,17 @@ async def _run(
 ) -> Survey:
     """Sends the request of `progress` until all partitions, or `only` some, have served it."""
     dispatcher, deadline_s = await client._core.begin(None)
-    if dispatcher.routing.map.level < READ_ONLY_PREFIXES:
+    if dispatcher.cluster.level < READ_ONLY_PREFIXES:
         await dispatcher.refresh(deadline_s)
     progress.pending.update(filter(only or (lambda _: True), range(dispatcher.partitions)))
-    if dispatcher.routing.map.level < READ_ONLY_PREFIXES or not progress.pending:
+    if dispatcher.cluster.level < READ_ONLY_PREFIXES or not progress.pending:
         return Survey()
 
     async def newest_map() -> ClusterMap:
-        return dispatcher.routing.map
+        return dispatcher.cluster.map
 
-    call = _ReadOnlyCall(dispatcher.connections, newest_map, deadline_s)
-    return await call.run(progress, dispatcher.refresher.request)
+    call = _ReadOnlyCall(dispatcher.cluster.connections, newest_map, deadline_s)
+    return await call.run(progress, dispatcher.cluster.request_map)
 
 
 class _Progress:

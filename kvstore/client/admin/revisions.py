@@ -63,7 +63,7 @@ async def raise_revisions(
     """
 
     async def newest_map() -> ClusterMap:
-        return (await client._core.begin_with_fresh_map(None))[0].routing.map
+        return (await client._core.begin_with_fresh_map(None))[0].cluster.map
 
     # Restores and mirrors raise revisions only if they may, which is no forbidden attempt.
     rights = await client._own_rights()
@@ -73,7 +73,7 @@ async def raise_revisions(
         )
     dispatcher, deadline_s = await client._core.begin_with_fresh_map(None)
     request = pb.RaiseRevisionsRequest(floor=floor, refuse_older_tokens=refuse_older_tokens)
-    await _RaiseRevisionsCall(dispatcher.connections, newest_map, deadline_s).run(request)
+    await _RaiseRevisionsCall(dispatcher.cluster.connections, newest_map, deadline_s).run(request)
 
 
 class _RaiseRevisionsCall(AdminCall):

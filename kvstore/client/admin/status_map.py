@@ -46,9 +46,11 @@ async def find_map(core: ClientCore, timeout_s: float) -> FoundMap:
     try:
         await asyncio.wait([refresh], timeout=_PAUSE_S)
         if not refresh.done() and (dispatcher := core.dispatcher) is not None:
-            cluster_id = dispatcher.routing.map.cluster_id if dispatcher.partitions else ""
+            cluster_id = dispatcher.cluster.map.cluster_id if dispatcher.partitions else ""
             asks = (
-                _await_late_map(dispatcher.connections, each, cluster_id, deadline_s, waiting_at)
+                _await_late_map(
+                    dispatcher.cluster.connections, each, cluster_id, deadline_s, waiting_at
+                )
                 for each in core.endpoints
             )
             patient = [loop.create_task(each) for each in asks]
@@ -65,7 +67,7 @@ async def find_map(core: ClientCore, timeout_s: float) -> FoundMap:
                     f" {timeout_s:g} s: the nodes may be overloaded or paused; try a longer timeout"
                 ) from None
             raise
-        return FoundMap(dispatcher.connections, dispatcher.routing.map, was_late=False)
+        return FoundMap(dispatcher.cluster.connections, dispatcher.cluster.map, was_late=False)
     finally:
         for running in (refresh, *patient):
             running.cancel()

@@ -98,12 +98,14 @@ class StopCheck:
         async def syncs(address: str) -> bool:
             request = StatusRequest(sync_disk=True)
             try:
-                await dispatcher.connections.to(address).call(STATUS, request, _SYNC_TIMEOUT_S)
+                await dispatcher.cluster.connections.to(address).call(
+                    STATUS, request, _SYNC_TIMEOUT_S
+                )
             except CallFailed:
                 return False
             return True
 
-        nodes = [node for node in dispatcher.routing.map.nodes if node.node_id not in self.nodes]
+        nodes = [node for node in dispatcher.cluster.map.nodes if node.node_id not in self.nodes]
         have_synced = await asyncio.gather(*(syncs(node.address) for node in nodes))
         return frozenset(node.node_id for node in compress(nodes, have_synced))
 

@@ -27,8 +27,8 @@ from kvstore.codec.scan import prefix_end
 from kvstore.errors import ClientClosed, KVStoreError, PermissionDenied
 
 if TYPE_CHECKING:
+    from kvstore.client.dispatch.cluster_view import ClusterView
     from kvstore.client.dispatch.core import ClientCore
-    from kvstore.client.dispatch.routing import Routing
     from kvstore.client.watch.subscribers import PartitionProgress
 
 CHANGES_MAX: Final = 8192
@@ -59,12 +59,12 @@ class NearPartition:
         "written_indexes",
     )
 
-    def __init__(self, number: int, revision: int, routing: Routing) -> None:
+    def __init__(self, number: int, revision: int, cluster: ClusterView) -> None:
         self.number = number
-        self.seen_indexes = routing.seen_indexes
+        self.seen_indexes = cluster.seen_indexes
         """`Routing.seen_indexes`: the highest log index seen in each partition."""
-        self.written_indexes = routing.written_indexes
-        self.raise_seen_index = routing.raise_seen_index
+        self.written_indexes = cluster.written_indexes
+        self.raise_seen_index = cluster.raise_seen_index
         self.revision = revision
         """All changes up to this revision have been processed."""
         self.index = 0
@@ -189,8 +189,8 @@ class InvalidationStream:
         feeds = feeds_of(self._core, dispatcher)
         deadline_s = dispatcher.loop.time() + self._core.timeout_s
         positions = await feeds.current_revisions(range(dispatcher.partitions), deadline_s)
-        routing = dispatcher.routing
-        self.partitions = [NearPartition(each, positions[each], routing) for each in positions]
+        cluster = dispatcher.cluster
+        self.partitions = [NearPartition(each, positions[each], cluster) for each in positions]
         self._problem = ""
         self._feed = feed = feeds.feed(keys_only=True)
         failed: Future[None] = dispatcher.loop.create_future()

@@ -19,6 +19,7 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from kvstore.client.consistency import Receipt, ReceiptFuture
+from kvstore.client.dispatch.cluster_view import ClusterView
 from kvstore.client.dispatch.deadlines import (
     EXTEND_EVERY_S,
     DeadlineTimer,
@@ -26,8 +27,7 @@ from kvstore.client.dispatch.deadlines import (
     timeouts_until,
 )
 from kvstore.client.dispatch.known_indexes import KnownIndexes
-from kvstore.client.dispatch.lane import RETRY_MARGIN_S, SLOW_S, Lane, Queue, Schedule
-from kvstore.client.dispatch.last_results import releasing_write
+from kvstore.client.dispatch.lane import RETRY_MARGIN_S, Lane, Queue, Schedule
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue, QueueState
 from kvstore.client.dispatch.read_sections import (
     AHEAD_VARIANTS,
@@ -46,16 +46,21 @@ from kvstore.client.dispatch.sections import (
     WriteSection,
 )
 from kvstore.client.dispatch.tickets import WORK_SHARE, Tickets, overloaded_error
-from kvstore.client.dispatch.write_queue import WriteQueue, WriteSession
+from kvstore.client.dispatch.write_queue import (
+    PausedWrites,
+    WriteQueue,
+    WriteSession,
+    releasing_write,
+)
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import ConnectionPool, IsSuspected
 from kvstore.client.transport.map_refresh import MapRefresher
+from kvstore.client.transport.node_health import SLOW_S
 from kvstore.client.transport.retry import (
     AttemptFailure,
     backoff_s,
     closed_error,
     expired_in_flight,
-    expired_while_locked,
 )
 from kvstore.cluster import levels
 from kvstore.cluster.errors import ASKED, OVERLOADED
@@ -66,10 +71,6 @@ from kvstore.errors import ClientClosed, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
 from kvstore.net.wire.map import leaders_from_wire
 
-LOCKED_RETRY_S_MIN: Final = 0.002
-LOCKED_RETRY_S_MAX: Final = 0.03
-"""Bounds on the retry delay of a write whose key is locked by an intent, before 50% jitter. A
-leader keeps new readers away from such a key only briefly, so the write must be retried soon."""
 DOUBT_STEP_S: Final = 1.0
 """How much time a write gets each time that its caller chooses to wait on (`wait_in_doubt`)."""
 _OVERLOADED: Final = AttemptFailure(OVERLOADED)
@@ -118,10 +119,12 @@ class Dispatcher:
         self.after_callers = after_callers
         """Defers a function until just-woken threads have called again; None without threads."""
         self.connections = ConnectionPool(suspects, open_channel)
-        self.routing = Routing(random, self.loop.time, self.connections.is_down)
+        self.health = self.connections.health
+        self.routing = Routing(random, self.loop.time, self.health)
         self.refresher = MapRefresher(self.connections, self._addresses, self._on_map, random)
         self.indexes = KnownIndexes(self.routing, self.refresher, self.loop)
-        self.delays = self.connections.delays
+        self.cluster = ClusterView(self.routing, self.connections, self.refresher, self.indexes)
+        """What features use instead of the five parts above."""
         self.tickets = Tickets(self.routing, self.connections, self.refresher, random)
         self._awaiting_index: set[WriteQueue] = set()
         self.sent_write: tuple[bytes, int] | None = None
@@ -146,10 +149,7 @@ class Dispatcher:
         self._retiring: dict[Lane, asyncio.Task[None]] = {}
         """The lanes to nodes that were removed from the cluster map."""
         self._deadlines = DeadlineTimer(self.loop, self._sweep)
-        self._locked_counts: dict[asyncio.Future[Any], int] = {}
-        """How often each write, identified by its future, has found its key locked by an intent."""
-        self._paused: dict[WriteSection, asyncio.TimerHandle] = {}
-        """Writes that wait for their keys to be unlocked, each with its retry timer."""
+        self.paused = PausedWrites(self.loop, random, self.resubmit)
         self.piggybacked: PiggybackedWrites | None = None
         """None until the client has committed a transaction across partitions."""
 
@@ -170,7 +170,7 @@ class Dispatcher:
     def is_busy(self) -> bool:
         """Returns whether any operation is queued, paused or in flight."""
         is_sending = any(lane.in_flight for lane in self.lanes)
-        return is_sending or bool(self._paused) or any(queue.has_pending for queue in self._queues)
+        return is_sending or bool(self.paused) or any(queue.has_pending for queue in self._queues)
 
     # --- queueing operations
 
@@ -417,38 +417,12 @@ class Dispatcher:
             delay_s = at_least_s + backoff_s(max(1, queue.failures), self._random)
             queue.park(self.loop.call_later(delay_s, self.resubmit, queue))
 
-    def delay_locked_writes(self, queue: Queue, section: WriteSection, usual_s: float) -> None:
-        """Delays the retry of writes that found their keys locked by a transaction.
-
-        The delay should last about as long as a transaction takes to finish. It starts at
-        `usual_s`, the usual RPC latency, and doubles with each retry.
-        """
-        locked_counts = self._locked_counts
-        for future in section.futures:
-            if future not in locked_counts:
-                future.add_done_callback(locked_counts.pop)
-            locked_counts[future] = locked_counts.get(future, 0) + 1
-        attempts = max([locked_counts[future] for future in section.futures])
-        delay_s = min(
-            LOCKED_RETRY_S_MAX, max(LOCKED_RETRY_S_MIN, usual_s) * 2.0 ** min(attempts - 1, 8)
-        )
-        delay_s *= self._random.uniform(0.5, 1.5)
-        self._paused[section] = self.loop.call_later(
-            delay_s, self._retry_locked_writes, queue, section
-        )
-
-    def _retry_locked_writes(self, queue: Queue, section: WriteSection) -> None:
-        del self._paused[section]
-        section.was_key_locked = False
-        queue.requeue(section)
-        self.resubmit(queue)
-
     def learn_leaders(self, leaders: Mapping[PartitionId, ReplicaId]) -> None:
         """Records hints about partition leaders, and reroutes the affected queues.
 
         This includes queues that are waiting for their backoff to end.
         """
-        for partition in self.routing.learn_leaders(leaders):
+        for partition in self.health.learn_leaders(leaders):
             self.tickets.reconsider()
             for kind, outbox in self._outboxes.items():
                 queue = outbox.queues[partition]
@@ -459,7 +433,7 @@ class Dispatcher:
 
     async def start(self, deadline_s: float) -> None:
         """Waits for the first cluster map; raises Unavailable when `deadline_s` is past."""
-        self._check_open()
+        self.check_open()
         if not self.partitions:
             await self._wait_for_map(
                 "cannot connect to any endpoint, so nothing was done", deadline_s
@@ -482,13 +456,14 @@ class Dispatcher:
                 raise Unavailable(f"{problem}{ASKED}{self.refresher.report()}")
             refresh = self.refresher.request()
             done, _ = await asyncio.wait((refresh,), timeout=remaining_s)
-            self._check_open()
+            self.check_open()
             if done and refresh.result():
                 return
             if done and self.refresher.refusal is not None:
                 raise self.refresher.refusal
 
-    def _check_open(self) -> None:
+    def check_open(self) -> None:
+        """Raises ClientClosed if the client is closed."""
         if self.closed:
             raise ClientClosed("the client is closed; nothing was done")
 
@@ -511,6 +486,7 @@ class Dispatcher:
         before = self.routing.header
         problem = self.routing.adopt_map(message)
         if problem is None:
+            self.cluster.on_map()
             if not self.partitions:
                 self._on_first_map()
             if self.routing.header != before:
@@ -577,7 +553,7 @@ class Dispatcher:
         lanes = [lane for lane in self.lanes if lane.node.replica == replica]
         sections = [section for lane in lanes for _, section in lane.in_flight]
         for queue in self._queues:
-            leader = self.routing.routes[queue.partition].leader
+            leader = self.health.leader_of(queue.partition)
             if queue.has_pending and leader and (leader == replica or queue.lane in lanes):
                 sections += queue.sections
         for section in [each for each in sections if self.idle_timeout_s or each.is_single]:
@@ -585,6 +561,10 @@ class Dispatcher:
                 silence_s = idle_timeout_of(future) or self.idle_timeout_s
                 if silence_s and section.deadlines[position] < now_s + silence_s:
                     section.deadlines[position] = now_s + silence_s
+
+    def write_progress_s(self, partition: PartitionId) -> float:
+        """Returns when a large write to `partition` last made progress, or 0."""
+        return self.writes.queues[partition].progress_s
 
     def wait_in_doubt(self, future: asyncio.Future[Any], is_wanted: Callable[[], bool]) -> None:
         """Retries the write of `future` beyond its deadline, for as long as it may have been
@@ -612,14 +592,12 @@ class Dispatcher:
             for queue, section in lane.in_flight:
                 error = partial(expired_in_flight, lane.name, is_write, queue.failure)
                 earliest_s = min(earliest_s, section.expire(now_s, error))
-        failure = _OVERLOADED if self.delays.overloaded() else None
+        failure = _OVERLOADED if self.health.overloaded() else None
         for queue in self._queues:
             if failure is not None and queue.failure is None and queue.has_pending:
                 queue.failure = failure
             earliest_s = min(earliest_s, queue.expire(now_s))
-        for paused in self._paused:
-            earliest_s = min(earliest_s, paused.expire(now_s, expired_while_locked))
-        return earliest_s
+        return min(earliest_s, self.paused.expire(now_s))
 
     async def _release_results(self) -> None:
         """Tells partitions to free the large write results that they keep for this client.
@@ -651,10 +629,7 @@ class Dispatcher:
         self.indexes.close()
         for queue in self._queues:
             queue.close()
-        for paused, timer in self._paused.items():
-            timer.cancel()
-            paused.fail(closed_error)
-        self._paused.clear()
+        self.paused.close()
         for lane in self.lanes:
             doubt = f"{lane.name} had the write" if lane.kind.is_write else None
             for _, section in lane.in_flight:

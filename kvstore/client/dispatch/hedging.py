@@ -31,15 +31,14 @@ from typing import Final
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import (
     LARGE_WRITE_S_MAX,
-    SLOW_S,
     BatchRpc,
     CallSections,
     Lane,
     Queue,
-    SlowCallHandler,
 )
 from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
 from kvstore.client.transport.channel import STATUS
+from kvstore.client.transport.node_health import SLOW_S
 from kvstore.cluster.ids import group_of
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
@@ -56,13 +55,14 @@ UPLOADS_MAX: Final = 3
 """Further uploads of the same write are no progress."""
 
 
-class Hedging(SlowCallHandler):
+class Hedging:
     """Tracks the progress of the calls of one lane, and hedges the slow ones."""
 
     def __init__(self, lane: Lane, dispatcher: Dispatcher) -> None:
         self._lane = lane
         self._dispatcher = dispatcher
         self._routing = dispatcher.routing
+        self._health = dispatcher.health
         self._loop = dispatcher.loop
         self._kind = lane.kind
         self._replica = lane.node.replica
@@ -74,7 +74,7 @@ class Hedging(SlowCallHandler):
 
     def hedge_after_s(self, at_least_s: float = HEDGE_S_MIN) -> float:
         """Returns how long a call of the lane waits before it is hedged."""
-        return min(HEDGE_S_MAX, max(at_least_s, _HEDGE_LATENCIES * self._lane.usual_s))
+        return min(HEDGE_S_MAX, max(at_least_s, _HEDGE_LATENCIES * self._lane.pace.usual_s))
 
     def _hedge_delay_s(self, call: BatchRpc) -> float:
         """Returns when to hedge `call`. A read soon leaves a replica that sends nothing at all."""
@@ -96,7 +96,7 @@ class Hedging(SlowCallHandler):
             self.record_progress(call)
         if now_s - call.moving_since_s >= SLOW_S:
             if not writes:
-                self._routing.mark_slow(self._replica)
+                self._health.mark_slow(self._replica)
             if call.first is not None and now_s - call.first.moved_s < HEDGE_S_MIN:
                 call.cancel_as_loser()  # both are slow, so the client's own link may be full
 
@@ -150,10 +150,10 @@ class Hedging(SlowCallHandler):
     def on_slow_connection(self) -> None:
         """Looks for other leaders, and sends the reads that any replica may serve elsewhere."""
         queues = list(self._lane.queues.values())
-        self._connection.is_silent = True
+        self._health.mark_silent(self._connection.address)
         self._ask_for_leaders(queues)
         if self._kind.allows_any_replica:
-            self._routing.mark_unresponsive(self._replica)
+            self._health.mark_unresponsive(self._replica)
             for queue in queues:
                 self._dispatcher.resubmit(queue)
 
@@ -163,13 +163,18 @@ class Hedging(SlowCallHandler):
             return  # the first attempt decides for its hedges
         now_s = self._loop.time()
         quiet_s = call.quiet_s(now_s)
-        if quiet_s >= SLOW_S or self._kind.is_write or self._connection.is_silent:
+        if (
+            quiet_s >= SLOW_S
+            or self._kind.is_write
+            or self._health.is_silent(self._connection.address)
+        ):
             self._ask_for_leaders([queue for queue, each in call.parts if each not in call.resent])
             if not self._kind.allows_any_replica:
                 self._follow_new_leaders(call)
         is_large_write = self._kind.is_write and call.cost_bytes > SMALL_BYTES
-        if is_large_write and quiet_s >= SLOW_S and (self.report is None or self.report.done()):
-            self.report = self._loop.create_task(self._ask_about_writes())
+        inquiry = self._lane.inquiry
+        if is_large_write and quiet_s >= SLOW_S and (inquiry is None or inquiry.done()):
+            self._lane.inquiry = self._loop.create_task(self._ask_about_writes())
         if waited_s < max(self._hedge_delay_s(call), 2 * call.hedged_after_s, call.review_after_s):
             return
         call.review_after_s = waited_s + len(call.parts) * _REVIEW_S_PER_PART
@@ -184,7 +189,7 @@ class Hedging(SlowCallHandler):
         for lane, its_parts in self._hedge_targets(call, parts, quiet_s).items():
             # One call for each partition, so that a stuck partition holds up no other.
             count = its_parts[0][0].outbox.hedges.take(len(its_parts), now_s)
-            if lane is not self._lane and not (self._lane.was_slow and lane.was_slow):
+            if lane is not self._lane and not (self._lane.pace.was_slow and lane.pace.was_slow):
                 count = max(count, 1)
             for number in range(count):
                 call.hedged_after_s = waited_s
@@ -193,11 +198,11 @@ class Hedging(SlowCallHandler):
     def _follow_new_leaders(self, call: BatchRpc) -> None:
         """Queues the sections of `call` for the nodes that have taken over their partitions."""
         for queue, section in call.parts:
-            leader = self._routing.routes[queue.partition].leader
+            leader = self._health.leader_of(queue.partition)
             has_moved = leader is not None and leader != self._replica
             if has_moved and section not in call.resent and not section.is_abandoned:
                 call.resent += (section,)
-                self._connection.is_silent = True
+                self._health.mark_silent(self._connection.address)
                 queue.requeue_in_flight(
                     section, f"{self._lane.name} had the write and does not lead any more"
                 )
@@ -207,21 +212,21 @@ class Hedging(SlowCallHandler):
         self, call: BatchRpc, parts: CallSections, quiet_s: float
     ) -> dict[Lane, CallSections]:
         """Groups `parts` of `call` by the lane that should hedge them, and omits the others."""
-        routing, replica = self._routing, self._replica
+        health, replica = self._health, self._replica
         is_silent = quiet_s >= self._hedge_delay_s(call)
         # A response may be queued behind another one that arrives slowly.
-        is_queued = not self._kind.is_write and routing.is_slow(replica, self.hedge_after_s())
+        is_queued = not self._kind.is_write and health.is_slow(replica, self.hedge_after_s())
         asked = [replica, *[hedge.replica for hedge in call.hedges]]
         targets: dict[Lane, CallSections] = {}
         for queue, section in parts:
             other = None
             if self._kind.allows_any_replica and (is_silent or is_queued):
-                routing.mark_unresponsive(replica)
+                health.mark_unresponsive(replica)
                 if queue.lane is self._lane:
                     self._dispatcher.resubmit(queue)  # later reads must not wait here either
-                other = routing.other_reader(queue.partition, asked, may_be_slow=is_silent)
+                other = health.other_reader(queue.partition, asked, may_be_slow=is_silent)
             if other is not None:
-                lane = self._dispatcher.lane_to(other, self._kind)
+                lane = self._dispatcher.lane_to(self._routing.nodes[other], self._kind)
                 targets.setdefault(lane, []).append((queue, section))
             elif is_silent and not is_queued and self._connection.is_ready():
                 targets.setdefault(self._lane, []).append((queue, section))

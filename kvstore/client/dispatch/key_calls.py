@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Iterable
 from typing import Any, Protocol
 
 from kvstore.client.consistency import Level, Receipt
+from kvstore.client.dispatch.cluster_view import ClusterView
 from kvstore.client.dispatch.read_sections import FreshnessBound
-from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import Section
 from kvstore.cluster.ids import PartitionId
 
@@ -21,7 +21,7 @@ class KeyDispatcher(Protocol):
     `Dispatcher` implements it on an event loop, and `BlockingCalls` in a thread.
     """
 
-    routing: Routing
+    cluster: ClusterView
 
     async def refresh(self, deadline_s: float) -> None:
         """Fetches the newest cluster map."""

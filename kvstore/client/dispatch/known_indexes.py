@@ -103,10 +103,10 @@ class KnownIndexes:
                 for at, seen_index in enumerate(seen_indexes)
             ]
         )
-        routes, nodes = self._routing.routes, self._routing.nodes
-        idle = [routes[at] for _is_unused, heard_s, at in ages if heard_s < since_s]
+        nodes, partitions = self._routing.nodes, self._routing.map.partitions
+        idle = [partitions[at] for _is_unused, heard_s, at in ages if heard_s < since_s]
         if idle and any(seen_indexes):
             self._interval_s = min(_GROWTH * self._interval_s, REFRESH_S_MAX)
-            groups = [[nodes[each].address for each in route.replicas] for route in idle]
+            groups = [[nodes[each].address for each in info.replicas] for info in idle]
             self._refresher.request_when_idle(groups)
         self._plan()

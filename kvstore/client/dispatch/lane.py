@@ -20,11 +20,10 @@ delaying replication to the third node, gains under 5% even where the nodes shar
 from __future__ import annotations
 
 import asyncio
-from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvstore.client.dispatch.call_size import CallSize
 from kvstore.client.dispatch.deadlines import GRACE_S_MAX
@@ -33,6 +32,7 @@ from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX, SMALL_BYTES, Section
 from kvstore.client.transport.channel import BATCH, CONNECT_TIMEOUT_S
 from kvstore.client.transport.connection import NodeConnection
+from kvstore.client.transport.node_health import DISTANT_S, SILENT_SLOW_S, SLOW_S, Pace
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
@@ -43,12 +43,6 @@ CALLS_MAX: Final = 8
 """The most calls in flight on one lane, without hedges. Probes leave one for the main call."""
 LARGE_WRITES_MAX: Final = 3
 """The most calls in flight on one lane whose writes exceed SMALL_BYTES."""
-OVERDUE_S_MIN: Final = 0.02
-OVERDUE_S_MAX: Final = 0.5
-OVERDUE_FACTOR: Final = 4
-"""A call is overdue at this multiple of the usual latency, so a busy node does not seem stuck."""
-DISTANT_S: Final = 0.015
-"""If no call was ever served faster than this, the lane waits for the network, not for the node."""
 EARLY_CALLS: Final = 4
 """How many calls of such a lane may follow the main call, evenly spaced over its round trip."""
 EARLY_BYTES_MAX: Final = 64 << 10
@@ -59,10 +53,6 @@ may take: timing out in flight would turn a definite outcome into an unknown one
 outcome is already unknown is always retried."""
 CALL_TIMEOUT_MARGIN_S: Final = 0.1
 """A call times out this much later than its callers, so that their errors can name the node."""
-SLOW_S: Final = 0.5
-"""A call is slow once it has been in flight this long, and so is a response in transit."""
-_SILENT_SLOW_S: Final = 0.02
-"""Replaces SLOW_S at a node that has let an earlier call wait in vain."""
 _PACE_CALLS: Final = 4
 LARGE_WRITE_S_MAX: Final = 300.0
 """How long a large write of a bulk job may take, while its leader reports progress."""
@@ -143,49 +133,28 @@ class BatchRpc:
         self.first, self.hedges = None, ()
 
 
-class ResponseHandler(ABC):
-    """Completes or retries the operations that a lane has sent (module `responses`)."""
+class LaneEvents(NamedTuple):
+    """The callbacks to which a lane reports. Modules `responses` and `hedging` implement them."""
 
-    @abstractmethod
-    def on_response(self, call: BatchRpc, response: kv_pb2.BatchResponse) -> None:
-        """Completes or retries the operations of `call`, according to the node's `response`."""
-
-    @abstractmethod
-    def on_call_failed(self, parts: CallSections, error: BaseException) -> None:
-        """Fails or retries the operations in `parts`, whose call raised `error`."""
-
-    @abstractmethod
-    def on_unreachable(self, queues: list[Queue]) -> None:
-        """Reroutes `queues`, which were not sent because the node could not be reached."""
-
-
-class SlowCallHandler(ABC):
-    """Tracks the progress of a lane's slow calls, and hedges them (module `hedging`)."""
-
-    report: asyncio.Task[None] | None = None
-    """The task that asks the node about slow writes. The lane ends it together with its calls."""
-
-    @abstractmethod
-    def on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
-        """Called repeatedly once `call` is in flight for SLOW_S, or sooner at a silent node."""
-
-    @abstractmethod
-    def on_slow_connection(self) -> None:
-        """Called if connecting to the node takes SLOW_S, or at once if the node is silent."""
-
-    @abstractmethod
-    def on_bytes_moved(self, call: BatchRpc) -> None:
-        """Called whenever a part of a large request leaves, or one of a response arrives."""
+    on_response: Callable[[BatchRpc, kv_pb2.BatchResponse], None]
+    on_call_failed: Callable[[CallSections, BaseException], None]
+    on_unreachable: Callable[[list[Queue]], None]
+    """Gets the queues that were not sent, because the node could not be reached."""
+    on_slow_call: Callable[[BatchRpc, float], None]
+    """Called repeatedly with a slow call and its age."""
+    on_slow_connection: Callable[[], None]
+    """Called if connecting to the node takes SLOW_S, or at once if the node is silent."""
+    on_bytes_moved: Callable[[BatchRpc], None]
+    """Called whenever a part of a large request leaves, or one of a response arrives."""
 
 
 class Lane:
     """A send queue to one node, which batches one kind of operation into RPCs.
 
-    The lane decides what to send and when. `responses.new_lane` gives it its two handlers.
+    The lane decides what to send and when. `responses.new_lane` sets its `events`.
     """
 
-    responses: ResponseHandler
-    hedging: SlowCallHandler
+    events: LaneEvents
 
     def __init__(
         self,
@@ -206,7 +175,9 @@ class Lane:
         self.kind = kind
         self.node = node
         self.connection = connection
-        self._delays = connection.delays
+        self._health = connection.health
+        self._address = node.address
+        self.pace = Pace()
         self.size = CallSize()
         self.queues: dict[PartitionId, Queue] = {}
         self.calls: dict[BatchRpc, None] = {}
@@ -215,19 +186,15 @@ class Lane:
         self._main: BatchRpc | None = None
         self._suspects: dict[PartitionId, BatchRpc | None] = {}
         """The partitions that may be stuck, each with its separate call in flight, if any."""
-        self.latency_s = 0.0
-        """A moving average of the duration of calls."""
-        self._fastest_s = 0.0
-        """The duration of the fastest call that was served, or 0 before the first."""
         self._full_calls = 0
         """How many calls in a row have left operations in the queues."""
-        self.was_slow = False
-        """Whether the latest response came slowly, which may mean that the node is overloaded."""
         self._early_timer: asyncio.TimerHandle | None = None
         self._overdue_timer: asyncio.TimerHandle | None = None
         self._check_s = inf
         """When `_overdue_timer` fires."""
         self._connecting: asyncio.Task[None] | None = None
+        self.inquiry: asyncio.Task[None] | None = None
+        """The task that asks the node about slow writes. It ends together with the calls."""
         self.annotate: Callable[[kv_pb2.BatchRequest, CallSections, str], None] | None = None
         """Adds the trace context to a request, given its sections and the node's address."""
         self._flush_scheduled = False
@@ -236,7 +203,7 @@ class Lane:
     @property
     def name(self) -> str:
         """The name of the node in error messages."""
-        return f"{self.node.node_id} ({self.node.address}{self._delays.note(self.node.address)})"
+        return f"{self.node.node_id} ({self.node.address}{self._health.note(self._address)})"
 
     @property
     def in_flight(self) -> CallSections:
@@ -256,7 +223,7 @@ class Lane:
 
     def _on_bytes_of_oldest(self) -> None:
         if self.calls:
-            self.hedging.on_bytes_moved(next(iter(self.calls)))
+            self.events.on_bytes_moved(next(iter(self.calls)))
 
     async def close(self) -> None:
         """Cancels the calls in flight. Their callers must already have been notified."""
@@ -275,7 +242,7 @@ class Lane:
             await asyncio.wait(tasks)
 
     def _tasks(self) -> list[asyncio.Future[Any]]:
-        tasks = [self._connecting, self.hedging.report, *[call.response for call in self.calls]]
+        tasks = [self._connecting, self.inquiry, *[call.response for call in self.calls]]
         return [each for each in tasks if each and not each.done()]
 
     # --- sending
@@ -297,7 +264,7 @@ class Lane:
             return
         if self._main is None and len(self.calls) < CALLS_MAX + len(self._hedges):
             self._main = self._send(self._dequeue_batch())
-        elif self._fastest_s > DISTANT_S and self._early_timer is None and not self._suspects:
+        elif self.pace.fastest_s > DISTANT_S and self._early_timer is None and not self._suspects:
             self._send_early()
         if self._suspects:
             self._send_probes()
@@ -309,9 +276,9 @@ class Lane:
         in_flight_bytes = sum([call.cost_bytes for call in self.calls])
         if len(self.calls) > EARLY_CALLS or in_flight_bytes > EARLY_BYTES_MAX:
             return
-        if self._delays.delay_s(self.node.address):
+        if self._health.delay_s(self._address):
             return  # the lane waits for the node after all
-        due_s = max([call.started_s for call in self.calls]) + self._fastest_s / EARLY_CALLS
+        due_s = max([call.started_s for call in self.calls]) + self.pace.fastest_s / EARLY_CALLS
         # The first call follows at once. A timer may fire a little early.
         if len(self.calls) > 1 and self._loop.time() + 0.001 < due_s:
             self._early_timer = self._loop.call_at(due_s, self._on_early_timer)
@@ -367,20 +334,23 @@ class Lane:
         Returns 0 until some calls have shown the pace of this backlog, and while large responses
         arrive slowly, because those extend the timeouts.
         """
-        queues, moved_s = self.queues.values(), self._loop.time() - 2 * max(SLOW_S, self.usual_s)
+        queues, moved_s = (
+            self.queues.values(),
+            self._loop.time() - 2 * max(SLOW_S, self.pace.usual_s),
+        )
         if self._full_calls < _PACE_CALLS or any(
             queue.progress_s > max(0.0, moved_s) for queue in queues
         ):
             return 0.0
         calls = sum([len(queue.section) for queue in queues]) // self._pages_max()
-        return calls * self.usual_s / max(1, len(self.calls))
+        return calls * self.pace.usual_s / max(1, len(self.calls))
 
     def _dequeue_section(self, queue: Queue, bytes_left: int, count: int) -> Section | None:
         """Dequeues a partition's next batch: up to `count` operations and `bytes_left` bytes."""
         if queue.failures and self.kind.is_write:
             # Writes in doubt are left to the deadline sweep, since a retry can only help them.
             now_s = self._loop.time() - GRACE_S_MAX
-            queue.expire(now_s, GRACE_S_MAX + max(RETRY_MARGIN_S, self._overdue_s))
+            queue.expire(now_s, GRACE_S_MAX + max(RETRY_MARGIN_S, self.pace.overdue_s))
             if not queue.has_pending:
                 # All have expired. Reset the count, or writes with short timeouts would never be
                 # sent again.
@@ -405,7 +375,7 @@ class Lane:
         parts[0][0].outbox.hedges.calls += 1
         method = self._method
         if self.calls:
-            method = BATCH.reporting(partial(self.hedging.on_bytes_moved, call))
+            method = BATCH.reporting(partial(self.events.on_bytes_moved, call))
         latest = max([max(section.deadlines) for _, section in parts])
         self.calls[call] = None
         # Operations that are overdue but still pending were delayed by the program itself.
@@ -441,18 +411,16 @@ class Lane:
             )
             if error is None:
                 response, took_s = pending.result(), self._loop.time() - call.started_s
-                self.was_slow, self.connection.is_silent = took_s >= SLOW_S, False
-                is_fastest = not 0 < self._fastest_s <= took_s
-                if is_fastest and kv_pb2.SECTION_STATUS_OK in response.statuses:
-                    self._fastest_s = took_s
-                if response.delay_ms or self._delays.reports:
+                is_served = kv_pb2.SECTION_STATUS_OK in response.statuses
+                self._health.record_response(self._address, self.pace, took_s, is_served)
+                if response.delay_ms or self._health.reports:
                     self._record_delay(response, took_s)
-                self.responses.on_response(call, response)
+                self.events.on_response(call, response)
             elif call.is_loser:
                 for queue, section in call.parts:
                     queue.on_attempt_failed(section, "another attempt was answered first")
             elif call.first is None or self.kind.is_write:  # a read's hedge is not retried
-                self.responses.on_call_failed(call.parts, error)
+                self.events.on_call_failed(call.parts, error)
         finally:
             self._remove_call(call)
 
@@ -460,8 +428,8 @@ class Lane:
         delay_ms = response.delay_ms
         if response.is_overloaded:  # the node can only guess how long a request waits to be read
             delay_ms = max(delay_ms, min(int(1000 * took_s), 2 * delay_ms))
-        self._delays.record(
-            self.node.address, delay_ms, response.is_overloaded, response.is_crowded
+        self._health.record_delay(
+            self._address, delay_ms, response.is_overloaded, response.is_crowded
         )
 
     def _build_request(self, parts: CallSections) -> kv_pb2.BatchRequest:
@@ -481,8 +449,7 @@ class Lane:
         if self._hedges or call.hedges:
             self._hedges.pop(call, None)
             call.leave_race()
-        took_s = min(self._loop.time() - call.started_s, OVERDUE_S_MAX)
-        self.latency_s += (took_s - self.latency_s) / 8
+        self.pace.record_end(self._loop.time() - call.started_s)
         if call is self._main:
             self._main = None
         if self._suspects:
@@ -499,10 +466,10 @@ class Lane:
     # --- connecting
 
     async def _connect(self) -> None:
-        slow_s = 0.0 if self.connection.is_silent else self._delays.timer_s(SLOW_S)
-        timer = self._loop.call_later(slow_s, self.hedging.on_slow_connection)
+        slow_s = 0.0 if self._health.is_silent(self._address) else self._health.timer_s(SLOW_S)
+        timer = self._loop.call_later(slow_s, self.events.on_slow_connection)
         try:
-            connected = await self.connection.connected(self._delays.timer_s(CONNECT_TIMEOUT_S))
+            connected = await self.connection.connected(self._health.timer_s(CONNECT_TIMEOUT_S))
         finally:
             timer.cancel()
             self._connecting = None
@@ -512,29 +479,16 @@ class Lane:
         queues = list(self.queues.values())
         for queue in queues:
             self.remove_queue(queue)
-        self.responses.on_unreachable(queues)
+        self.events.on_unreachable(queues)
 
     # --- slow calls
 
-    @property
-    def usual_s(self) -> float:
-        """How long a call of this lane usually takes."""
-        return max(self.latency_s, self._fastest_s)  # the average starts at 0
-
-    @property
-    def _overdue_s(self) -> float:
-        return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * self.usual_s))
-
     def stretched_s(self, usual_s: float, call: BatchRpc) -> float:
         """Returns how long to wait for `call`, if that is `usual_s` at a node without a delay."""
-        return self._delays.retry_timer_s(usual_s, self.node.address, call.ends_s - call.started_s)
+        return self._health.retry_timer_s(usual_s, self._address, call.ends_s - call.started_s)
 
-    def _slow_after_s(self, usual_s: float, call: BatchRpc) -> float:
-        """Returns when to look for new leaders for `call`, if that is `usual_s` without a delay."""
-        if self.connection.is_silent and self._delays.may_have_hung((self.node.address,)):
-            return usual_s  # an earlier call has done the waiting
-        timer_s, timeout_s = self.stretched_s(usual_s, call), call.ends_s - call.started_s
-        return self._delays.failover_timer_s(timer_s, (self.node.address,), timeout_s)
+    def _slow_after_s(self, call: BatchRpc) -> float:
+        return self._health.slow_after_s(self._address, call.ends_s - call.started_s)
 
     def _schedule_check(self) -> None:
         """Sets the timer for the calls in flight, unless the timer fires early enough.
@@ -542,12 +496,11 @@ class Lane:
         An overdue call matters only to the operations that wait behind it. Without any, the timer
         does not wake the program before a call is slow.
         """
-        now_s, overdue_s = self._loop.time(), self._overdue_s
-        is_silent = self.connection.is_silent
-        oldest, slow_s = next(iter(self.calls)), _SILENT_SLOW_S if is_silent else SLOW_S
-        again_s = slow_s if is_silent else overdue_s
-        if self._delays.reports:
-            slow_s = self._slow_after_s(slow_s, oldest)
+        now_s, overdue_s = self._loop.time(), self.pace.overdue_s
+        oldest = next(iter(self.calls))
+        slow_s = self._slow_after_s(oldest)
+        again_s = SILENT_SLOW_S if self._health.is_silent(self._address) else overdue_s
+        if self._health.reports:
             overdue_s = self.stretched_s(overdue_s, oldest)
         due_s = oldest.started_s + slow_s
         if due_s <= now_s:
@@ -572,20 +525,19 @@ class Lane:
             return
         now = self._loop.time()
         main = self._main
-        if main is not None and now >= main.started_s + self.stretched_s(self._overdue_s, main):
+        if main is not None and now >= main.started_s + self.stretched_s(self.pace.overdue_s, main):
             self._main = None
             for queue, _ in main.parts:
                 self._suspects.setdefault(queue.partition, None)
             self._schedule_flush()
-        slow_s = _SILENT_SLOW_S if self.connection.is_silent else SLOW_S
         for call in [
-            each for each in self.calls if now - each.started_s >= self._slow_after_s(slow_s, each)
+            each for each in self.calls if now - each.started_s >= self._slow_after_s(each)
         ]:
             if call.response is not None and call.is_abandoned():
                 call.is_dropped = True
                 call.response.cancel()
             else:
-                self.hedging.on_slow_call(call, now - call.started_s)
+                self.events.on_slow_call(call, now - call.started_s)
         self._schedule_check()
 
     def _send_probes(self) -> None:

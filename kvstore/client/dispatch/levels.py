@@ -19,9 +19,9 @@ async def require_versioned_rules(
     dispatcher: KeyDispatcher, deadline_s: float, feature: str
 ) -> None:
     """Raises Unavailable, naming `feature`, unless all nodes run release 0.3.0 or later."""
-    if dispatcher.routing.map.level < VERSIONED_RULES:
+    if dispatcher.cluster.level < VERSIONED_RULES:
         await dispatcher.refresh(deadline_s)  # the upgrade may have finished since the last map
-        check_versioned_rules(dispatcher.routing.map.level, feature, dispatcher.routing.map)
+        check_versioned_rules(dispatcher.cluster.level, feature, dispatcher.cluster.map)
 
 
 async def require_support(
@@ -35,26 +35,26 @@ async def require_support(
     for change in changes:
         if change.keeps_ttl:
             await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
-        if dispatcher.routing.map.level < ACTIONS[change.action].level:
+        if dispatcher.cluster.level < ACTIONS[change.action].level:
             await dispatcher.refresh(deadline_s)
-            check_action(dispatcher.routing.map.level, change.action)
+            check_action(dispatcher.cluster.level, change.action)
 
 
 async def fresh_limits(dispatcher: KeyDispatcher, deadline_s: float) -> Limits:
     """Asks the cluster for its limits. Returns the known ones if no node responds."""
     with suppress(Unavailable, DeadlineExceeded):
         await dispatcher.refresh(deadline_s)
-    return dispatcher.routing.limits
+    return dispatcher.cluster.limits
 
 
 async def within_limits(
     dispatcher: KeyDispatcher, deadline_s: float, write: Callable[[Limits], Awaitable[T]]
 ) -> T:
     """Runs `write` with the known limits, and once more if an outdated limit refused a value."""
-    known = dispatcher.routing.limits
+    known = dispatcher.cluster.limits
     try:
         return await write(known)
     except ValueTooLarge:
         if await fresh_limits(dispatcher, deadline_s) == known:
             raise
-    return await write(dispatcher.routing.limits)
+    return await write(dispatcher.cluster.limits)

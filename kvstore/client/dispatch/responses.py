@@ -39,7 +39,7 @@ from typing import Final
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.hedging import HEDGE_S_MAX, Hedging
-from kvstore.client.dispatch.lane import BatchRpc, CallSections, Lane, Queue, ResponseHandler
+from kvstore.client.dispatch.lane import BatchRpc, CallSections, Lane, LaneEvents, Queue
 from kvstore.client.dispatch.read_sections import IndexScans, MergedScanSection, StaleReads
 from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection, complete_futures
 from kvstore.client.dispatch.write_queue import WriteQueue
@@ -87,12 +87,20 @@ def new_lane(dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> Lan
     lane = Lane(
         dispatcher.routing, connection, kind, node, dispatcher.after_callers, has_idle_timeout
     )
-    lane.hedging = hedging = Hedging(lane, dispatcher)
-    lane.responses = Responses(lane, dispatcher, hedging)
+    hedging = Hedging(lane, dispatcher)
+    responses = Responses(lane, dispatcher, hedging)
+    lane.events = LaneEvents(
+        responses.on_response,
+        responses.on_call_failed,
+        responses.on_unreachable,
+        hedging.on_slow_call,
+        hedging.on_slow_connection,
+        hedging.on_bytes_moved,
+    )
     return lane
 
 
-class Responses(ResponseHandler):
+class Responses:
     """Completes or retries the operations of one lane after each of its RPCs."""
 
     def __init__(self, lane: Lane, dispatcher: Dispatcher, hedging: Hedging) -> None:
@@ -100,6 +108,7 @@ class Responses(ResponseHandler):
         self._dispatcher = dispatcher
         self._hedging = hedging
         self._routing = dispatcher.routing
+        self._health = dispatcher.health
         self._loop = dispatcher.loop
         self._kind = lane.kind
         self._node = lane.node
@@ -193,7 +202,7 @@ class Responses(ResponseHandler):
             if rest is not section:
                 queue.settle(section)
             if isinstance(rest, WriteSection) and rest.was_key_locked:
-                self._dispatcher.delay_locked_writes(queue, rest, self._lane.latency_s)
+                self._dispatcher.paused.add(queue, rest, self._lane.pace.latency_s)
             elif rest is not None:
                 queue.requeue(rest)
                 self._dispatcher.resubmit(queue)
@@ -206,7 +215,7 @@ class Responses(ResponseHandler):
             self._lane.size.record_call(size, now_s - call.started_s, now_s)
             self._hedging.record_progress(call)
         elif self._kind.allows_any_replica:
-            self._routing.record_read(call.replica, self._loop.time() - call.started_s)
+            self._health.record_read(call.replica, self._loop.time() - call.started_s)
         if (
             call.first is not None
             and self._loop.time() - call.started_s < self._hedging.hedge_after_s() / 2
@@ -239,7 +248,7 @@ class Responses(ResponseHandler):
         if self._kind.is_write:
             self._routing.raise_written_index(partition, index)
         elif self._kind.allows_any_replica:
-            self._routing.mark_responsive(self._node.replica)
+            self._health.mark_responsive(self._node.replica)
 
     def _receipts(self, parts: CallSections, response: kv_pb2.BatchResponse) -> list[Receipt]:
         """Returns a receipt for each of `parts`, which says which node served it and from which
@@ -266,7 +275,7 @@ class Responses(ResponseHandler):
             complete_futures(section.futures, [response.results[number]])
             return
         if (first := call.first) is not None and not self._kind.is_write:
-            if status not in _REDIRECTS or self._routing.is_slow(first.replica, HEDGE_S_MAX):
+            if status not in _REDIRECTS or self._health.is_slow(first.replica, HEDGE_S_MAX):
                 return  # a read's hedge is only redirected, and not beside a slow response
             first.resent += tuple([each for its_queue, each in first.parts if its_queue is queue])
         self._give_up_if_too_late(call, section, response, number)
@@ -293,7 +302,7 @@ class Responses(ResponseHandler):
                 )
         elif status == kv_pb2.SECTION_STATUS_BEHIND and self._kind.allows_any_replica:
             # The replica has first waited for the missing entries, which made the read late.
-            self._routing.record_read(call.replica, self._loop.time() - call.started_s)
+            self._health.record_read(call.replica, self._loop.time() - call.started_s)
             self._on_replica_behind(queue, section, message)
         else:
             verdict = _VERDICTS.get(status, RetryVerdict.UNKNOWN)
@@ -309,8 +318,8 @@ class Responses(ResponseHandler):
         if isinstance(queue.section, StaleReads):
             # The replica may be fresh enough for the more lenient reads in the section.
             queue.operations_max = queue.section.put_lenient_first(least_bound)
-        self._routing.mark_lagging(queue.partition, self._node.replica)
-        if self._routing.has_readers(queue.partition):
+        self._health.mark_lagging(queue.partition, self._node.replica)
+        if self._health.has_readers(queue.partition):
             self._dispatcher.resubmit(queue)
         else:
             self._dispatcher.park(queue)
@@ -393,7 +402,7 @@ class Responses(ResponseHandler):
         partition, replica = queue.partition, self._node.replica
         hint = {partition: leader} if leader else {}
         if not queue.on_attempt_failed(section, None):
-            self._routing.avoid_replica(partition, replica)
+            self._health.avoid_replica(partition, replica)
             self._dispatcher.learn_leaders(hint)
             return
         # Keep an earlier failure: a leader's reason tells the user more than "does not lead".
@@ -402,7 +411,7 @@ class Responses(ResponseHandler):
         queue.record_failure(queue.failure or not_leader)
         queue.requeue(section)
         self._dispatcher.learn_leaders(hint)
-        is_known = self._routing.routes[partition].leader is not None
+        is_known = self._health.leader_of(partition) is not None
         if not leader or not is_known:
             self._request_map_refresh()
         if is_known and leader != replica and queue.failures <= REDIRECTS_MAX:
@@ -446,7 +455,7 @@ class Responses(ResponseHandler):
             section, failure.detail if verdict is RetryVerdict.UNKNOWN else None
         ):
             if verdict in (RetryVerdict.AGAIN, RetryVerdict.UNKNOWN):
-                self._routing.avoid_replica(queue.partition, self._node.replica)
+                self._health.avoid_replica(queue.partition, self._node.replica)
         elif failure.is_final:
             self._fail_section(queue, section, failure.error)
         else:
@@ -458,9 +467,9 @@ class Responses(ResponseHandler):
         """Makes routing try other nodes first, because this one did not serve `queue`."""
         if self._kind.allows_any_replica:
             # The failure says nothing about who the leader is.
-            self._routing.mark_unresponsive(self._node.replica)
+            self._health.mark_unresponsive(self._node.replica)
         else:
-            self._routing.avoid_replica(queue.partition, self._node.replica)
+            self._health.avoid_replica(queue.partition, self._node.replica)
 
     def _retry(
         self, queue: Queue, section: Section, failure: AttemptFailure, *, at_once: bool = False

@@ -32,7 +32,7 @@ from kvstore.client.dispatch.routing import Routing
 from kvstore.client.transport.channel import BATCH
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.map_refresh import MapRefresher
-from kvstore.client.transport.node_delays import FAILOVER_S
+from kvstore.client.transport.node_health import FAILOVER_S
 from kvstore.client.transport.retry import closed_error
 from kvstore.cluster.errors import OVERLOADED
 from kvstore.cluster.overload import OVERLOAD_S, REQUEST_S_MAX
@@ -64,7 +64,7 @@ class Tickets:
         self._random = random
         self._routing = routing
         self._connections = connections
-        self._delays = connections.delays
+        self._health = connections.health
         self._loop = asyncio.get_running_loop()
         self._waiters: dict[str, dict[asyncio.Future[bool], float]] = {}
         """By address, each waiter with the time at which it gives up."""
@@ -74,7 +74,7 @@ class Tickets:
         self._earned: deque[tuple[float, Sequence[int]]] = deque(maxlen=WAITERS_MAX)
         """When each earned ticket expires, and the partitions of the work that earned it."""
         self._refused_s = -inf
-        self._delays.on_overload_end = self.reconsider
+        self._health.on_overload_end = self.reconsider
 
     def earn(self, partitions: Sequence[int], deadline_s: float, timeout_s: float) -> None:
         """Earns a ticket for work on `partitions` that the nodes have just served.
@@ -87,10 +87,10 @@ class Tickets:
             earned.popleft()
         took_s, usual_timeout_s = now_s + timeout_s - deadline_s, WORK_S / WORK_SHARE
         # Patient work must not keep the delay too long for work with the default timeout.
-        if now_s >= deadline_s or min(took_s, self._delays.timer_s(0.0)) > usual_timeout_s:
+        if now_s >= deadline_s or min(took_s, self._health.timer_s(0.0)) > usual_timeout_s:
             return
         queues = [each for each in self._waiters.values() if each]
-        if self._has_excess() and self._delays.delay_s() > OVERLOAD_S:
+        if self._has_excess() and self._health.delay_s() > OVERLOAD_S:
             return
         wait_s = (1 - WORK_SHARE) * min(timeout_s, usual_timeout_s)
         earned.append((now_s + took_s + wait_s, partitions))
@@ -101,7 +101,7 @@ class Tickets:
     def _has_excess(self) -> bool:
         """Returns whether there is evidently more work than the cluster can serve."""
         has_just_refused = self._loop.time() < self._refused_s + WORK_S
-        return (has_just_refused and any(self._waiters.values())) or self._delays.is_crowded()
+        return (has_just_refused and any(self._waiters.values())) or self._health.is_crowded()
 
     def _spend(self) -> bool:
         """Spends a ticket that was earned at an overloaded node. Returns False if there is none."""
@@ -124,11 +124,11 @@ class Tickets:
 
     def _issuer_for(self, partitions: Sequence[int], allows_any_replica: bool) -> NodeInfo | None:
         """Returns the slowest overloaded node that work on `partitions` needs, or None."""
-        delays_s, nodes = self._delays.overloaded(), self._routing.nodes
+        delays_s, nodes = self._health.overloaded(), self._routing.nodes
         needed: list[NodeInfo] = []
         for partition in partitions if delays_s else ():
-            route = self._routing.routes[partition]
-            serving = route.replicas if allows_any_replica or not route.leader else (route.leader,)
+            leader = None if allows_any_replica else self._health.leader_of(partition)
+            serving = (leader,) if leader else self._health.replicas_of(partition)
             if all(nodes[each].address in delays_s for each in serving):
                 needed.append(nodes[serving[0]])
         return max(needed, key=lambda node: delays_s[node.address], default=None)
@@ -183,13 +183,13 @@ class Tickets:
         try:
             while waiters:
                 # A ticket that arrives after its waiter has given up would be wasted.
-                transit_s = max(_TRANSIT_S_MIN, self._delays.delay_s(address))
+                transit_s = max(_TRANSIT_S_MIN, self._health.delay_s(address))
                 left_s = max(waiters.values()) - self._loop.time()
                 wait_s = min(max(left_s - transit_s, left_s / 2, 0.0), REQUEST_S_MAX)
                 granted = await self._ask(address, len(waiters), wait_s)
                 if granted:
                     _release(waiters, granted, has_ticket=True)
-                elif address not in self._delays.overloaded():
+                elif address not in self._health.overloaded():
                     _release(waiters, len(waiters), has_ticket=False)
                 else:
                     # With hundreds of clients, the requests alone would take half of the capacity.
@@ -203,18 +203,20 @@ class Tickets:
         request = batch_request(self._routing, 0, [], [])
         request.tickets_wanted, request.ticket_wait_ms = wanted, round(1000 * wait_s)
         request.work_ms = round(1000 * self._work_s)
-        timeout_s = wait_s + self._delays.timer_s(FAILOVER_S)
-        inquiry_s = self._delays.failover_timer_s(timeout_s, (address,), 0.0)
+        timeout_s = wait_s + self._health.timer_s(FAILOVER_S)
+        inquiry_s = self._health.failover_timer_s(timeout_s, (address,), 0.0)
         inquiry = self._loop.call_later(inquiry_s, self._look_for_leaders, address)
         try:
             response = await self._connections.to(address).call(_ASK, request, timeout_s)
         except CallFailed:
             # The node may be down. The work's own calls find out, and look for another leader.
-            self._delays.record(address, 0, False)
+            self._health.record_delay(address, 0, False)
             return 0
         finally:
             inquiry.cancel()
-        self._delays.record(address, response.delay_ms, response.is_overloaded, response.is_crowded)
+        self._health.record_delay(
+            address, response.delay_ms, response.is_overloaded, response.is_crowded
+        )
         return response.tickets
 
     def _look_for_leaders(self, address: str) -> None:

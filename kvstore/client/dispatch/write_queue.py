@@ -27,24 +27,45 @@ bulk writes.
 from __future__ import annotations
 
 import math
+from asyncio import AbstractEventLoop, Future, TimerHandle
 from bisect import insort
 from collections.abc import Callable
 from functools import partial
 from operator import attrgetter
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from kvstore.client.dispatch.outbox import Outbox, PartitionQueue
 from kvstore.client.dispatch.sections import SMALL_BYTES, WriteSection
-from kvstore.client.transport.retry import closed_error, expired_in_doubt, expired_in_queue
+from kvstore.client.transport.retry import (
+    closed_error,
+    expired_in_doubt,
+    expired_in_queue,
+    expired_while_locked,
+)
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
+from kvstore.codec.command import CLIENT_ID_BYTES, OperationKind, RequestId
+from kvstore.codec.transaction import (
+    Comparison,
+    Operations,
+    PartitionTransaction,
+    Relation,
+    Subject,
+    encode_transaction,
+    number_operand,
+)
 
 OPEN_SEQUENCES_MAX: Final = 128
 """The maximum span from the lowest open sequence number to the highest issued, which bounds the
 results that the partition keeps for this client. The partition's own limit is twice as large."""
+RELEASE_TIMEOUT_S: Final = 1.0
+"""The timeout for releasing results. If that fails, the leader drops them minutes later."""
 
 _order: Final = attrgetter("order")
+LOCKED_RETRY_S_MIN: Final = 0.002
+LOCKED_RETRY_S_MAX: Final = 0.03
+"""Bounds on the retry delay of a write whose key is locked by an intent, before 50% jitter. A
+leader keeps new readers away from such a key only briefly, so the write must be retried soon."""
 
 
 class WriteSession:
@@ -358,3 +379,84 @@ class WriteQueue(PartitionQueue[WriteSection]):
     def _drop_abandoned(self) -> None:
         for section in [each for each in self.retries if each.is_abandoned]:
             self.settle(section)
+
+
+class PausedWrites:
+    """The writes that wait for a transaction to unlock their keys."""
+
+    def __init__(
+        self,
+        loop: AbstractEventLoop,
+        random: Random,
+        resubmit: Callable[[PartitionQueue[Any]], None],
+    ) -> None:
+        self._loop = loop
+        self._random = random
+        self._resubmit = resubmit
+        self._locked_counts: dict[Future[Any], int] = {}
+        """How often each write, identified by its future, has found its key locked by an intent."""
+        self._timers: dict[WriteSection, TimerHandle] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._timers)
+
+    def add(self, queue: PartitionQueue[Any], section: WriteSection, usual_s: float) -> None:
+        """Puts `section` back into `queue` after a delay.
+
+        The delay should last about as long as a transaction takes to finish. It starts at
+        `usual_s`, the usual RPC latency, and doubles with each retry.
+        """
+        locked_counts = self._locked_counts
+        for future in section.futures:
+            if future not in locked_counts:
+                future.add_done_callback(locked_counts.pop)
+            locked_counts[future] = locked_counts.get(future, 0) + 1
+        attempts = max([locked_counts[future] for future in section.futures])
+        delay_s = min(
+            LOCKED_RETRY_S_MAX, max(LOCKED_RETRY_S_MIN, usual_s) * 2.0 ** min(attempts - 1, 8)
+        )
+        delay_s *= self._random.uniform(0.5, 1.5)
+        self._timers[section] = self._loop.call_later(delay_s, self._retry, queue, section)
+
+    def _retry(self, queue: PartitionQueue[Any], section: WriteSection) -> None:
+        del self._timers[section]
+        section.was_key_locked = False
+        queue.requeue(section)
+        self._resubmit(queue)
+
+    def expire(self, now_s: float) -> float:
+        """Fails the writes that are overdue at `now_s`, and returns the earliest deadline left."""
+        return min([math.inf, *[each.expire(now_s, expired_while_locked) for each in self._timers]])
+
+    def close(self) -> None:
+        """Fails all writes with ClientClosed."""
+        for section, timer in self._timers.items():
+            timer.cancel()
+            section.fail(closed_error)
+        self._timers.clear()
+
+
+def releasing_write(session: WriteSession, loop: AbstractEventLoop) -> WriteSection | None:
+    """Returns a no-op write that lets the partition free a large result kept for `session`.
+
+    A partition keeps a result until a later command of the session acknowledges it, so a client
+    that closes needs one more command. The write is ready to send. Returns None if there is no such
+    result, or if the session still has unfinished writes.
+    """
+    if session.large_result is None or session.open:
+        return None
+    _, key = session.large_result
+    comparison = Comparison(key, Subject.VERSION, Relation.EQUAL, number_operand(0))
+    section = WriteSection()
+    section.keys.append(key)
+    section.codes.append(OperationKind.TRANSACTION)
+    section.arguments.append(
+        encode_transaction(PartitionTransaction([comparison], Operations(), Operations()))
+    )
+    section.deadlines.append(loop.time() + RELEASE_TIMEOUT_S)
+    section.futures.append(loop.create_future())
+    session.seal(section, 0)
+    section.doubt_reason = (
+        "the client is closing"  # only a section in doubt never changes its session
+    )
+    return section

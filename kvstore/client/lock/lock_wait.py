@@ -187,7 +187,7 @@ class LockWaiter:
 
     async def _wait(self) -> int:
         dispatcher = self._client._core.dispatcher
-        if dispatcher is None or not dispatcher.is_started or dispatcher.delays.reports:
+        if dispatcher is None or not dispatcher.is_started or dispatcher.cluster.has_delays:
             dispatcher, deadline_s = await self._client._core.begin(self._left_s)
             await dispatcher.tickets.admit([dispatcher.partition_of(self._queue.key)], deadline_s)
         while True:
@@ -205,7 +205,7 @@ class LockWaiter:
 
     def _earn_ticket(self) -> None:
         dispatcher = self._client._core.dispatcher
-        if dispatcher is not None and dispatcher.delays.reports:
+        if dispatcher is not None and dispatcher.cluster.has_delays:
             partitions = [dispatcher.partition_of(self._queue.key)]
             dispatcher.tickets.earn(partitions, self._deadline_s, self._timeout_s)
 
@@ -217,7 +217,7 @@ class LockWaiter:
     def _acquiring_put(self) -> Put:
         """Returns the put that takes the lock, with a fence if no other write has to follow."""
         queue, dispatcher = self._queue, self._client._core.dispatcher
-        level = dispatcher.routing.map.level if dispatcher and dispatcher.is_started else 0
+        level = dispatcher.cluster.level if dispatcher and dispatcher.is_started else 0
         if self._may_fence and not self.was_queued and level >= FENCING_ACQUIRE:
             return _FencingPut(queue.name, self._owner, self._ttl_s, queue.key)
         return Put(queue.name, self._owner, self._ttl_s)

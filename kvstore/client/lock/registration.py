@@ -123,7 +123,7 @@ class Registration(Generic[V]):
             if not self._is_entered:
                 raise InvalidArgument(f"{self.key!r} is not registered: update it inside `with`")
             dispatcher, deadline_s = await self._client._core.begin(timeout_s)
-            if len(data) > dispatcher.routing.limits.value_bytes_max:  # renewals must not see it
+            if len(data) > dispatcher.cluster.limits.value_bytes_max:  # renewals must not see it
                 (await fresh_limits(dispatcher, deadline_s)).check_value(data)
             before = self._values
             self._values = [*before[1 - _VALUES_MAX :], data]

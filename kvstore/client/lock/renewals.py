@@ -69,7 +69,7 @@ async def _run_best_effort(core: ClientCore, cleanup: Callable[[], Awaitable[obj
 
     def end_soon() -> None:
         dispatcher = None if core.shared(Renewals).is_closed else core.dispatcher
-        timeout.reschedule(loop.time() + (dispatcher.delays.timer_s(0.0) if dispatcher else 0.0))
+        timeout.reschedule(loop.time() + (dispatcher.cluster.timer_s(0.0) if dispatcher else 0.0))
 
     timer = loop.call_later(_RELEASE_S_MAX, end_soon)
     try:

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from asyncio import Future
 from collections.abc import Callable
-from itertools import compress, count, repeat
-from operator import gt
+from itertools import repeat
 
 from kvstore.client.consistency import Consistency, Receipt
 from kvstore.client.dispatch.deadlines import set_idle_timeout
@@ -44,12 +43,10 @@ class MergedRequest:
     def page_of(self, outcome: MergedPage | bytes) -> Page | None:
         """Returns the page in the `outcome` of `future`, or None if the leaders must be asked."""
         if isinstance(outcome, bytes):
-            self._dispatcher.routing.merged_scans.record_refusal(outcome)
+            self._dispatcher.cluster.record_refused_merge(outcome)
             return None
-        routing, indexes = self._dispatcher.routing, outcome.indexes
-        for partition in compress(count(), map(gt, indexes, routing.seen_indexes)):
-            routing.raise_seen_index(PartitionId(partition), indexes[partition])
-        self._dispatcher.indexes.heard_s.update(zip(range(len(indexes)), repeat(self.began_s)))
+        indexes = outcome.indexes
+        self._dispatcher.cluster.record_merge(indexes, self.began_s)
         if self._receipts is not None and self._own_receipts:
             node, level = self._own_receipts[0].node, Consistency.LINEARIZABLE
             self._receipts += [
@@ -70,7 +67,7 @@ def request_merged(
         return None
     if rest.is_empty or len(rest.partitions(dispatcher.partitions)) == 1:
         return None
-    partition = dispatcher.routing.merged_scans.next_partition(dispatcher.partitions)
+    partition = dispatcher.cluster.next_merging_partition()
     if partition is None:
         return None
     limit = 0 if rest.separator else min(rest.limit or 0, MERGED_KEYS_MAX + 1)

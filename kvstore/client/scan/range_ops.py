@@ -64,11 +64,11 @@ async def count_keys(
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(timeout_s)
     if may_be_refused := needs_ticket and not core.has_idle_timeout:
-        if dispatcher.delays.reports:
+        if dispatcher.cluster.has_delays:
             await dispatcher.tickets.admit(key_range.partitions(dispatcher.partitions), deadline_s)
         dispatcher.check_page_backlog(ScanSection, deadline_s)
     pages = LivePageSource(effective_timeout_s, ScanSection, 0, receipts, may_be_refused)
-    if not dispatcher.routing.can_merge_scans or not (
+    if not dispatcher.cluster.can_merge_scans or not (
         merged := request_merged(dispatcher, pages, key_range, counts=True)
     ):
         total = await count_pages(dispatcher, key_range, pages, progress)
@@ -76,7 +76,7 @@ async def count_keys(
         total = await count_pages(dispatcher, key_range, pages, progress, merged.began_s)
     else:
         progress(total := page.count)
-    if dispatcher.delays.reports and may_be_refused:
+    if dispatcher.cluster.has_delays and may_be_refused:
         partitions = key_range.partitions(dispatcher.partitions)
         dispatcher.tickets.earn(partitions, deadline_s, effective_timeout_s)
     return total
@@ -150,7 +150,7 @@ async def delete_keys(
     """
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
-    delete, deleted = encoded_delete(fence, dispatcher.routing.limits), 0
+    delete, deleted = encoded_delete(fence, dispatcher.cluster.limits), 0
     # A forbidden key goes first, so that its leader refuses it, and logs that.
     forbidden = await find_forbidden_key(core, key_range, effective_timeout_s)
     try:

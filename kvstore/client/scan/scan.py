@@ -133,7 +133,7 @@ class ScanMerger:
         limit = self._range.limit
         try:
             rows = await merger.next_rows()
-            if self.is_consistent or dispatcher.delays.reports:
+            if self.is_consistent or dispatcher.cluster.has_delays:
                 self._on_first_rows(dispatcher)
             while rows:
                 self._rows = iter(rows)
@@ -167,7 +167,7 @@ class ScanMerger:
         if self.is_consistent:
             revisions = [part.revision for part in self._parts]
             self.revisions = {n: at for n, at in enumerate(revisions) if at is not None}
-        if dispatcher.delays.reports and isinstance(pages := self._pages, LivePageSource):
+        if dispatcher.cluster.has_delays and isinstance(pages := self._pages, LivePageSource):
             partitions = self._range.partitions(dispatcher.partitions)
             dispatcher.tickets.earn(partitions, pages.deadline_s, pages.timeout_s)
 
@@ -210,7 +210,7 @@ class ScanMerger:
     def _request_first_pages(self, dispatcher: Dispatcher) -> RowMerger | MergedRows:
         """Requests the first pages. Raises InvalidArgument for a cursor of another cluster."""
         since, partitions = self._since, dispatcher.partitions
-        cluster_id = dispatcher.routing.header[0]
+        cluster_id = dispatcher.cluster.id
         if since.cluster_id not in ("", cluster_id):
             raise InvalidArgument(
                 f"the cursor is for cluster {since.cluster_id}, not {cluster_id}, and cannot"
@@ -221,7 +221,7 @@ class ScanMerger:
                 f"the cursor pins {len(since.revisions)} partitions; there are {partitions}"
             )
         self._cluster_id = cluster_id
-        if dispatcher.routing.can_merge_scans and not self.is_consistent:
+        if dispatcher.cluster.can_merge_scans and not self.is_consistent:
             rest = self._range if self.last is None else self._range.rest_after(self.last)
             self._merged = request_merged(dispatcher, self._pages, rest)
             if self._merged is not None:
@@ -437,7 +437,7 @@ def begin_scan(
         )
         if may_be_refused:
             pages.deadline_s = deadline_s
-            if dispatcher.delays.reports:
+            if dispatcher.cluster.has_delays:
                 partitions = key_range.partitions(dispatcher.partitions)
                 admit, is_free = dispatcher.tickets.admit, kind.allows_any_replica
                 await waits.run(partial(admit, partitions, deadline_s, allows_any_replica=is_free))

@@ -11,12 +11,12 @@ from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.lane import SLOW_S
 from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.snapshot.steps import AttemptFailed, check_leaders, is_replaced, pause_and_open
 from kvstore.client.snapshot.views import SNAPSHOT, SnapshotViews
 from kvstore.client.transport.channel import GET_MAP
 from kvstore.client.transport.map_refresh import GET_MAP_TIMEOUT_S, STAGGER_S
+from kvstore.client.transport.node_health import SLOW_S
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
@@ -55,11 +55,11 @@ async def take_snapshot(
         else:
             views.keep_alive()
             return views
-        dispatcher._check_open()
+        dispatcher.check_open()
         delay_s = backoff_s(failures, core.random)
         if failure.is_final or dispatcher.loop.time() + delay_s >= attempts.deadline_s:
             raise failure.error()
-        dispatcher.refresher.request()
+        dispatcher.cluster.request_map()
         await asyncio.sleep(delay_s)
 
 
@@ -79,7 +79,7 @@ class _Attempts:
     async def next(self) -> SnapshotViews:
         """Makes one attempt, and returns the open snapshot. Raises AttemptFailed."""
         views = SnapshotViews(self._dispatcher, self._random)
-        if self._dispatcher.routing.map.level < READ_ONLY_PREFIXES:
+        if self._dispatcher.cluster.level < READ_ONLY_PREFIXES:
             await self._wait_for_turn(await check_leaders(views, self.deadline_s))
             await pause_and_open(views, self.deadline_s)
             return views
@@ -103,7 +103,10 @@ class _Attempts:
 
     def _choose_coordinator(self, presumed: SnapshotViews) -> NodeInfo:
         """Returns a reachable node that has not failed yet, and that leads many partitions."""
-        nodes, connections = self._dispatcher.routing.map.nodes, self._dispatcher.connections
+        nodes, connections = (
+            self._dispatcher.cluster.map.nodes,
+            self._dispatcher.cluster.connections,
+        )
         if all(node.replica in self._asked for node in nodes):
             self._asked.clear()
         node = min(
@@ -121,14 +124,14 @@ class _Attempts:
     ) -> pb.SnapshotResponse:
         """Asks `node` to take the snapshot, and waits for as long as that node responds."""
         dispatcher = self._dispatcher
-        dispatcher._check_open()
+        dispatcher.check_open()
         request = pb.SnapshotRequest(
-            cluster_id=dispatcher.routing.header[0],
+            cluster_id=dispatcher.cluster.id,
             step=pb.SNAPSHOT_STEP_TAKE,
             has_waited=has_waited,
         )
         left_s = max(0.001, self.deadline_s - dispatcher.loop.time())
-        connection = dispatcher.connections.to(node.address)
+        connection = dispatcher.cluster.connections.to(node.address)
         taking = asyncio.ensure_future(connection.call(SNAPSHOT, request, left_s))
         try:
             slow_s = dispatcher.loop.time() + SLOW_S
@@ -148,16 +151,16 @@ class _Attempts:
             taking.cancel()
         if failure.verdict is RetryVerdict.UNKNOWN:
             for partition in presumed.partitions.get(node, ()):
-                dispatcher.routing.avoid_replica(partition, node.replica)
+                dispatcher.cluster.avoid_replica(partition, node.replica)
         raise AttemptFailed(failure)
 
     async def _views_of(self, node: NodeInfo, response: pb.SnapshotResponse) -> SnapshotViews:
         """Returns the handle of the snapshot that `node` has taken."""
         dispatcher = self._dispatcher
         leaders = {PartitionId(at): ReplicaId(each) for at, each in enumerate(response.leaders)}
-        if not dispatcher.routing.nodes.keys() >= set(leaders.values()):
+        if not dispatcher.cluster.nodes.keys() >= set(leaders.values()):
             await dispatcher.refresh(self.deadline_s)
-        known = dispatcher.routing.nodes
+        known = dispatcher.cluster.nodes
         nodes = {partition: known[each] for partition, each in leaders.items() if each in known}
         views = SnapshotViews(dispatcher, self._random, response.snapshot_id, nodes)
         views.coordinator = node

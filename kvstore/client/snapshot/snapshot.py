@@ -160,7 +160,7 @@ class AsyncSnapshot(Generic[V]):
         dispatcher, deadline_s = await self._core.begin(timeout_s)
         by_partition: dict[PartitionId, list[bytes]] = {}
         for key in found:
-            dispatcher.routing.limits.check_key(key)
+            dispatcher.cluster.limits.check_key(key)
             by_partition.setdefault(dispatcher.partition_of(key), []).append(key)
 
         async def read(partition: PartitionId, partition_keys: list[bytes]) -> None:

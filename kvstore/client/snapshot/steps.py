@@ -55,14 +55,14 @@ async def _check_node(views: SnapshotViews, node: NodeInfo, deadline_s: float) -
     except AttemptFailed as problem:
         if problem.failure.verdict in (RetryVerdict.AGAIN, RetryVerdict.UNKNOWN):
             for partition in partitions:
-                dispatcher.routing.avoid_replica(partition, node.replica)
+                dispatcher.cluster.avoid_replica(partition, node.replica)
         raise
     finally:
         check.cancel()
     leaders = dict(zip(partitions, map(ReplicaId, response.leaders), strict=True))
     for partition, leader in leaders.items():
         if leader != node.replica:
-            dispatcher.routing.avoid_replica(partition, node.replica)
+            dispatcher.cluster.avoid_replica(partition, node.replica)
     dispatcher.learn_leaders(leaders)
     if response.problem:
         raise AttemptFailed(AttemptFailure(f"{node.node_id} ({node.address}): {response.problem}"))
@@ -78,10 +78,10 @@ async def is_replaced(
     """
     if (await asyncio.wait([call], timeout=after_s))[0]:
         return False
-    routing, partitions = views.dispatcher.routing, views.partitions.get(node, ())
-    refresh = views.dispatcher.refresher.request(node.address, routing.addresses_of(partitions))
+    cluster, partitions = views.dispatcher.cluster, views.partitions.get(node, ())
+    refresh = views.dispatcher.cluster.request_map(node.address, cluster.addresses_of(partitions))
     await asyncio.wait([call, refresh], return_when=asyncio.FIRST_COMPLETED)
-    leaders = {routing.routes[each].leader for each in partitions}
+    leaders = {cluster.leader_of(each) for each in partitions}
     return not call.done() and bool(leaders - {None, node.replica})
 
 

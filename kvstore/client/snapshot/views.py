@@ -16,7 +16,6 @@ from typing import Final
 from kvstore.client.dispatch.call_size import CallSize
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.idle_timeouts import IdleTimeouts
-from kvstore.client.dispatch.lane import batch_request
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.channel import BATCH
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, backoff_s, classify_error
@@ -65,7 +64,7 @@ class SnapshotViews:
         new id, and assigns each partition to its presumed leader."""
         if nodes is None:
             partitions = map(PartitionId, range(dispatcher.partitions))
-            nodes = {each: dispatcher.routing.presumed_leader(each) for each in partitions}
+            nodes = {each: dispatcher.cluster.presumed_leader(each) for each in partitions}
         self.dispatcher: Final = dispatcher
         self.snapshot_id: Final = snapshot_id or random.getrandbits(63) + 1
         self.partitions: Final[dict[NodeInfo, list[PartitionId]]] = {}
@@ -94,15 +93,15 @@ class SnapshotViews:
         self, node: NodeInfo, step: pb.SnapshotStep, timeout_s: float, pause_id: int = 0
     ) -> pb.SnapshotResponse:
         """Asks `node` to perform `step`. Raises CallFailed or ClientClosed."""
-        self.dispatcher._check_open()
+        self.dispatcher.check_open()
         request = self._request(step)
         request.partition_ids.extend(self.partitions[node])
         request.ticket = pause_id
-        connection = self.dispatcher.connections.to(node.address)
+        connection = self.dispatcher.cluster.connections.to(node.address)
         return await connection.call(SNAPSHOT, request, timeout_s)
 
     def _request(self, step: pb.SnapshotStep) -> pb.SnapshotRequest:
-        cluster_id = self.dispatcher.routing.header[0]
+        cluster_id = self.dispatcher.cluster.id
         return pb.SnapshotRequest(cluster_id=cluster_id, step=step, snapshot_id=self.snapshot_id)
 
     def record_opened(
@@ -114,7 +113,7 @@ class SnapshotViews:
         self.clocks_ms.update(zip(partitions, response.clocks_ms, strict=True))
         # Later session reads must see nothing older than the snapshot.
         for partition in partitions:
-            self.dispatcher.routing.raise_seen_index(partition, self.indexes[partition])
+            self.dispatcher.cluster.raise_seen_index(partition, self.indexes[partition])
 
     async def _broadcast(self, step: pb.SnapshotStep, timeout_s: float) -> list[NodeInfo]:
         """Sends `step` to all nodes, and returns those that failed, which the next read reports."""
@@ -143,7 +142,7 @@ class SnapshotViews:
             # Otherwise views would pile up on a node that only the coordinator can reach.
             request = self._request(pb.SNAPSHOT_STEP_CLOSE)
             request.forward_to.extend([node.replica for node in missed])
-            connection = self.dispatcher.connections.to(self.coordinator.address)
+            connection = self.dispatcher.cluster.connections.to(self.coordinator.address)
             with contextlib.suppress(CallFailed):
                 await connection.call(SNAPSHOT, request, CLOSE_S)
 
@@ -195,7 +194,7 @@ class SnapshotViews:
 
         Retries until `deadline_s`, and returns the encoded result.
         """
-        request = batch_request(self.dispatcher.routing, kind, [partition], [body])
+        request = self.dispatcher.cluster.batch_request(kind, partition, body)
         failure: AttemptFailure | None = None
         failures = 0
         # The response may wait behind others, so only the idle timeout, if any, ends the call.
@@ -225,10 +224,10 @@ class SnapshotViews:
     ) -> bytes | AttemptFailure:
         """Sends a read request once, and returns its encoded result or why it failed."""
         dispatcher, where = self.dispatcher, self._describe_node(partition)
-        dispatcher._check_open()
+        dispatcher.check_open()
         if self._is_closed:
             return AttemptFailure("the snapshot is closed", RetryVerdict.EXPIRED)
-        connection = dispatcher.connections.to(self.nodes[partition].address)
+        connection = dispatcher.cluster.connections.to(self.nodes[partition].address)
         timeout_s = max(0.001, deadline_s - dispatcher.loop.time())
         try:
             response = await connection.call(self._method, request, timeout_s)

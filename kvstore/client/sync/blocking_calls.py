@@ -113,7 +113,7 @@ class BlockingCalls:
         if dispatcher is None or not dispatcher.is_started:
             raise NeedsEventLoop
         self._dispatcher = dispatcher
-        self.routing = dispatcher.routing
+        self.cluster = dispatcher.cluster
         core = self._core
         effective_timeout_s = (
             core.timeout_s if timeout_s is None else core.checked_timeout_s(timeout_s)
@@ -222,7 +222,7 @@ class BlockingCalls:
                 try:
                     section = kind()
                     partition = self._add(section, key, deadline_s)
-                    section.bounds = [self.routing.seen_indexes[partition]]
+                    section.bounds = [self.cluster.seen_indexes[partition]]
                     result = sockets.send_section(self._dispatcher, partition, section, deadline_s)
                     return section.futures[0] if section.complete(result) is None else None
                 finally:
@@ -240,7 +240,7 @@ class BlockingCalls:
         partition = self._add(section, key, deadline_s)
         section.codes.append(code)
         section.arguments.append(argument)
-        section.knows_intents = self.routing.map.level >= levels.ELASTIC
+        section.knows_intents = self.cluster.level >= levels.ELASTIC
         indexes = self._dispatcher.indexes
         if indexes.may_evict and indexes.is_outdated(partition):
             raise NotExecuted

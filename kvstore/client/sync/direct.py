@@ -20,7 +20,6 @@ from google.protobuf.message import DecodeError
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import batch_request
-from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.interrupts import is_interrupt
 from kvstore.client.transport.channel import BATCH
@@ -143,9 +142,9 @@ class DirectSockets:
 
         Raises NotExecuted if the batch was not executed, and InDoubt if it may have been.
         """
-        node = _leader_of(dispatcher.routing, partition)
+        node = _leader_of(dispatcher, partition)
         # A call that outlasts TIMEOUT_S would be sent twice, which a busy node needs least.
-        if node is None or (dispatcher.delays.reports and _is_busy(dispatcher, node)):
+        if node is None or (dispatcher.health.reports and _is_busy(dispatcher, node)):
             raise NotExecuted
         batch = batch_request(dispatcher.routing, section.wire_kind, [partition], [section.body()])
         request = batch.SerializeToString()
@@ -168,7 +167,7 @@ class DirectSockets:
             raise InDoubt(f"{node.node_id} ({node.address}): {problem}") from None
         if response.delay_ms:
             report = node.address, response.delay_ms, response.is_overloaded
-            self._background.call_soon(partial(dispatcher.delays.record, *report))
+            self._background.call_soon(partial(dispatcher.health.record_delay, *report))
         status = response.statuses[0]
         if status in _REFUSED:
             raise NotExecuted
@@ -251,7 +250,7 @@ class DirectSockets:
         """Leaves the next calls to the event loop, which must not wait for a silent node again."""
         self._cool_down()
         if isinstance(problem, TimeoutError):
-            dispatcher.connections.to(node.address).is_silent = True
+            dispatcher.health.mark_silent(node.address)
 
     def _cool_down(self) -> None:
         self.usable_from_s = max(self.usable_from_s, time.monotonic() + COOLDOWN_S)
@@ -276,12 +275,12 @@ async def _call(function: Callable[[], Any]) -> Any:
 
 
 def _is_busy(dispatcher: Dispatcher, node: NodeInfo) -> bool:
-    return dispatcher.delays.timer_s(TIMEOUT_S, node.address) > TIMEOUT_S
+    return dispatcher.health.timer_s(TIMEOUT_S, node.address) > TIMEOUT_S
 
 
-def _leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:
+def _leader_of(dispatcher: Dispatcher, partition: PartitionId) -> NodeInfo | None:
     """Returns the partition's leader, or None if no node has responded for the partition yet."""
-    leader = routing.routes[partition].leader
+    routing, leader = dispatcher.routing, dispatcher.health.leader_of(partition)
     return (
         None if leader is None or not routing.seen_indexes[partition] else routing.nodes.get(leader)
     )

@@ -34,7 +34,7 @@ from kvstore.client.transport.channel import (
     adapted,
 )
 from kvstore.client.transport.fallback import FallbackRoute, FallbackRoutes
-from kvstore.client.transport.node_delays import NodeDelays
+from kvstore.client.transport.node_health import NodeHealth
 from kvstore.client.transport.relays import (
     RelayedRoute,
     Relays,
@@ -43,6 +43,7 @@ from kvstore.client.transport.relays import (
     log,
 )
 from kvstore.net.http2.connecting import any_succeeds, wait_unless_busy
+from kvstore.net.http2.keep_alive import PeerDelay
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
 
@@ -96,14 +97,11 @@ class NodeConnection:
         open_channel: OpenChannel,
         fallback_routes: FallbackRoutes,
         relays: Relays,
-        delays: NodeDelays,
+        health: NodeHealth,
     ) -> None:
         self.address = address
-        self.delays = delays
-        """The delays of all nodes."""
-        self.is_silent = False
-        """Whether a call has waited for this node in vain, and no batch was answered since. Further
-        calls then look for another node sooner. Blocking calls set this from their threads."""
+        self.health = health
+        """What the client knows about all nodes."""
         self._suspects = suspects
         self._open_channel = open_channel
         self._fallback_routes = fallback_routes
@@ -217,7 +215,9 @@ class NodeConnection:
 
     def _attached(self, channel: NodeChannel) -> NodeChannel:
         channel.attach(partial(self._on_silence, channel), self._fallback_routes.identities)
-        channel.set_peer_delay(self.delays.of_peer(self.address))
+        stretch = partial(self.health.timer_s, address=self.address)
+        on_overload = partial(self.health.record_delay, self.address, is_overloaded=True)
+        channel.set_peer_delay(PeerDelay(stretch, on_overload))
         return channel
 
     @property
@@ -407,7 +407,7 @@ class ConnectionPool:
         self._open_channel = open_channel
         self._by_address: dict[str, NodeConnection] = {}
         self.fallback_routes = FallbackRoutes(open_channel)
-        self.delays = NodeDelays(asyncio.get_running_loop().time)
+        self.health = NodeHealth(asyncio.get_running_loop().time, self.is_down)
 
     def to(self, address: str) -> NodeConnection:
         """Returns the connection to `address`, creating it on first use."""
@@ -419,7 +419,7 @@ class ConnectionPool:
                 self._open_channel,
                 self.fallback_routes,
                 self._relays,
-                self.delays,
+                self.health,
             )
             self._by_address[address] = connection
         return connection
@@ -451,6 +451,7 @@ class ConnectionPool:
         """Closes the connections to all other addresses."""
         gone = [address for address in self._by_address if address not in addresses]
         for connection in [self._by_address.pop(address) for address in gone]:
+            self.health.forget(connection.address)
             await connection.close()
 
     async def close(self) -> None:

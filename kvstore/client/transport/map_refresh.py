@@ -11,7 +11,7 @@ from weakref import ref
 
 from kvstore.client.transport.channel import GET_MAP
 from kvstore.client.transport.connection import ConnectionPool
-from kvstore.client.transport.node_delays import FAILOVER_S
+from kvstore.client.transport.node_health import FAILOVER_S
 from kvstore.client.transport.retry import BACKOFF_S_MAX, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.errors import FOUNDED_BY_MISTAKE
 from kvstore.cluster.ids import PartitionId
@@ -46,7 +46,7 @@ class MapRefresher:
         random: Random,
     ) -> None:
         self._connections = connections
-        self._delays = connections.delays
+        self._health = connections.health
         self._addresses = addresses
         self._adopt = adopt
         self._random = random
@@ -101,7 +101,7 @@ class MapRefresher:
         Uses only connections that are open, and does nothing in an overload.
         """
         ready, chosen = self._connections.ready_addresses(), dict[str, None]()
-        if self.refusal is not None or self._is_closed or self._delays.overloaded():
+        if self.refusal is not None or self._is_closed or self._health.overloaded():
             return
         for group in groups:
             usable = [address for address in group if address in ready]
@@ -158,8 +158,8 @@ class MapRefresher:
         return is_adopted
 
     def _stretched_s(self, usual_s: float) -> float:
-        timer_s = self._delays.timer_s(usual_s)
-        if self._delays.may_have_hung(self._avoid):
+        timer_s = self._health.timer_s(usual_s)
+        if self._health.may_have_hung(self._avoid):
             timer_s = min(timer_s, FAILOVER_S / 3)  # the election may end at any moment
         return max(usual_s, timer_s)
 
@@ -231,7 +231,7 @@ class MapRefresher:
     async def _fetch(self, address: str) -> admin_pb2.GetMapResponse:
         connection, timeout_s = self._connections.to(address), GET_MAP_TIMEOUT_S
         response = await connection.call(
-            GET_MAP, admin_pb2.GetMapRequest(), self._delays.timer_s(timeout_s, address)
+            GET_MAP, admin_pb2.GetMapRequest(), self._health.timer_s(timeout_s, address)
         )
-        self._delays.record(address, response.delay_ms, response.is_overloaded)
+        self._health.record_delay(address, response.delay_ms, response.is_overloaded)
         return response

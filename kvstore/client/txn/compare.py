@@ -72,7 +72,7 @@ async def transact_across_partitions(
     retries, run = TxnRetries(core, timeout_s), None
     keys = dict.fromkeys(transaction.keys())
     last_receipts: list[Receipt] | None = None
-    if dispatcher.delays.reports:
+    if dispatcher.cluster.has_delays:
         await dispatcher.tickets.admit(dispatcher.partitions_of(keys), deadline_s)
     try:
         while True:
@@ -87,7 +87,7 @@ async def transact_across_partitions(
             parts, positions = _parts_of(dispatcher, found, branch)
             if not parts:
                 return TransactionResult(holds, [])
-            check_limits(parts, dispatcher.routing.limits, len(prefix))
+            check_limits(parts, dispatcher.cluster.limits, len(prefix))
             run = TwoPhaseCommit(core, dispatcher, parts, deadline_s, len(prefix))
             try:
                 try:
@@ -108,7 +108,7 @@ async def transact_across_partitions(
                     (positions.get(each, []), result.rest, run.last_revisions.get(each))
                     for each, result in results.items()
                 ]
-                if dispatcher.delays.reports:
+                if dispatcher.cluster.has_delays:
                     dispatcher.tickets.earn(dispatcher.partitions_of(keys), deadline_s, timeout_s)
                 return TransactionResult(holds, merge_results(branches[not holds], bodies))
     finally:
@@ -258,7 +258,7 @@ async def _read(
     """Reads `keys` in chunks, to leave space in the queue for the reads of other callers."""
 
     def submit(key: bytes, _argument: bytes) -> asyncio.Future[Any]:
-        dispatcher._check_open()
+        dispatcher.check_open()
         return dispatcher.query(kind, dispatcher.partition_of(key), key, deadline_s, bound)
 
     results = await submit_each(dict.fromkeys(keys, b""), submit)

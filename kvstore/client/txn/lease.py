@@ -49,7 +49,7 @@ class TxnLease:
         self._schedule_renewal()
 
     def _schedule_renewal(self) -> None:
-        self._interval_s = min(self._dispatcher.delays.timer_s(RENEW_EVERY_S), RENEW_EVERY_S_MAX)
+        self._interval_s = min(self._dispatcher.cluster.timer_s(RENEW_EVERY_S), RENEW_EVERY_S_MAX)
         self._timer: TimerHandle = self._dispatcher.loop.call_later(self._interval_s, self._renew)
 
     def follow(self, response: Future[Any], partition: PartitionId) -> None:
@@ -68,7 +68,7 @@ class TxnLease:
         waited_s = self._interval_s
         self._schedule_renewal()
         unanswered = [step for step in self._steps if not step[0].done()]
-        moved_s = max([0.0, *[dispatcher.writes.queues[each[1]].progress_s for each in unanswered]])
+        moved_s = max([0.0, *[dispatcher.write_progress_s(each[1]) for each in unanswered]])
         if len(unanswered) < len(self._steps):
             self._slowest_s = max(self._slowest_s, now_s - waited_s - self._progress_s)
             self._steps, self._progress_s = unanswered, now_s

@@ -44,7 +44,7 @@ class PiggybackedResolves:
         its log entry with a resolve, so this needs level 3.
         """
         dispatcher = self._dispatcher
-        if dispatcher.routing.map.level >= levels.LARGE_TRANSACTIONS:
+        if dispatcher.cluster.level >= levels.LARGE_TRANSACTIONS:
             dispatcher.piggybacked, self._queues = self, dispatcher.background_writes.queues
             if to_node:
                 self.waiting[partition], self._last_queued_s = None, dispatcher.loop.time()
@@ -64,11 +64,11 @@ class PiggybackedResolves:
             return
         is_soon = self._dispatcher.loop.time() - self._last_queued_s <= WAIT_S_MAX
         self.expects_write = is_soon and not self._has_threads
-        routing = self._dispatcher.routing
-        node = routing.presumed_leader(partition)
+        cluster = self._dispatcher.cluster
+        node = cluster.presumed_leader(partition)
         for other in list(self.waiting):
             source = self._queues[other]
-            if _RESOLVE not in source.section.codes or routing.presumed_leader(other) is node:
+            if _RESOLVE not in source.section.codes or cluster.presumed_leader(other) is node:
                 del self.waiting[other]
                 self._move(source, _RESOLVE)
 

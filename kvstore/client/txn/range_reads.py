@@ -170,7 +170,7 @@ async def _read_partition(
     while True:
         limit = PAGE_KEYS_MAX if pages or rest.limit is None else min(rest.limit, PAGE_KEYS_MAX)
         scan = Scan(rest.start, rest.end, limit, PAGE_BYTES_MAX, reverse=rest.reverse)
-        dispatcher._check_open()
+        dispatcher.check_open()
         page: Page = await dispatcher.query(
             ProvisionalScans,
             partition,

@@ -40,7 +40,7 @@ class HolderReads(ReadSection):
 async def holder_of(client: ClientBase[Any], key: bytes) -> Holder | None:
     """Returns the cross-partition transaction that has a lock (intent) on `key`, or None."""
     dispatcher, deadline_s = await client._core.begin(None)
-    if dispatcher.routing.map.level < levels.ELASTIC:
+    if dispatcher.cluster.level < levels.ELASTIC:
         return None
     held = await dispatcher.query(HolderReads, dispatcher.partition_of(key), key, deadline_s)
     return None if held is None else decode_holder(held)

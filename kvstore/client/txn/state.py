@@ -1,49 +1,29 @@
-"""The state of an interactive transaction, which buffers its writes until the commit.
-
-The client turns a transaction's `delete_range` into single deletes, so watches, fencing tokens and
-permissions need no special case.
-"""
+"""Commits an interactive transaction, or confirms its reads if it writes nothing."""
 
 from __future__ import annotations
 
-from asyncio import ensure_future, sleep
-from collections.abc import Callable, Iterable
+from asyncio import ensure_future
+from collections.abc import Iterable
 from contextlib import suppress
 from copy import copy
 from itertools import chain, starmap
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING
 
 from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
-from kvstore.client.dispatch.levels import fresh_limits, require_support, require_versioned_rules
+from kvstore.client.dispatch.levels import require_support
 from kvstore.client.interrupts import is_interrupt
-from kvstore.client.lock_records import is_lock_record, without_locks
 from kvstore.client.rights import may_read
-from kvstore.client.scan.ranges import ScanRange
-from kvstore.client.txn.calling_thread import NO_THREAD
 from kvstore.client.txn.compare import (
     compare_unchanged,
-    compare_value,
     find_changed_key,
     read_record,
-    read_records,
-    read_ttl_ms,
-    revision_of,
 )
-from kvstore.client.txn.key_queue import KeyQueueTurn
+from kvstore.client.txn.contents import READ_KEYS, TxnContents
 from kvstore.client.txn.large.large_commit import LargeCommit
 from kvstore.client.txn.large.pieces import TxnSize, is_large, needs_reservations, size_of
 from kvstore.client.txn.large.snapshot_check import confirm_in_snapshot
-from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline, in_turns, slices_of
+from kvstore.client.txn.pacing import SLICE_KEYS, in_turns, slices_of
 from kvstore.client.txn.parts import TxnPart, TxnParts
-from kvstore.client.txn.range_reads import (
-    RangePage,
-    RangeReads,
-    bounds_of,
-    range_up_to,
-    read_pages,
-    records_in,
-)
 from kvstore.client.txn.rejections import explain_rejection
 from kvstore.client.txn.retries import REJECTION_ERRORS
 from kvstore.client.txn.two_phase import (
@@ -53,16 +33,12 @@ from kvstore.client.txn.two_phase import (
     too_slow_error,
     unconfirmed_error,
 )
-from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.cluster.ids import PartitionId
-from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL
+from kvstore.cluster.levels import LEVEL
 from kvstore.codec.change import decode_change_result
 from kvstore.codec.command import OperationKind
-from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
-    KEYS_END,
     Branch,
-    Comparison,
     decode_branch_result,
     encode_transaction,
 )
@@ -73,310 +49,15 @@ from kvstore.errors import (
     OutcomeUnknown,
     PermissionDenied,
     TransactionConflict,
-    ValueTooLarge,
 )
-from kvstore.operations.operation import WRITE_TYPES, Write, not_a_write_error, rejection_error
-from kvstore.operations.transaction import encode_operation
+from kvstore.operations.operation import rejection_error
 
 if TYPE_CHECKING:
-    from kvstore.client.base import ClientBase
     from kvstore.client.dispatch.dispatcher import Dispatcher
-    from kvstore.codec.change import Fence
-
-_READ_KEYS: Final = 4 * SLICE_KEYS
-"""The number of keys that a transaction requests at a time."""
 
 
-class TxnState:
-    """What one attempt of a transaction has read and will write, and its commit.
-
-    A transaction and its views share one state. All keys here include the prefix of their view.
-    """
-
-    def __init__(
-        self,
-        client: ClientBase[Any],
-        fence: Fence | None,
-        timeout_s: float | None,
-        turn: KeyQueueTurn | None,
-        deadline: TxnDeadline | None,
-    ) -> None:
-        self._core: ClientCore = client._core
-        self._prefix = client._prefix
-        """The prefix of the client that began the transaction. Errors show keys without it."""
-        self._fence = fence
-        self._timeout_s = timeout_s
-        self._deadline = deadline or TxnDeadline(timeout_s, self._core.timeout_s)
-        self._dispatcher: Dispatcher | None = None
-        """None until the transaction has begun."""
-        self._read_bytes = 0
-        self._read_set: dict[bytes, Record | None] = {}
-        """The records read from the cluster, by key."""
-        self._conditions: list[Comparison] = []
-        """What `expect` requires, apart from the records in `_read_set`."""
-        self._ranges = RangeReads()
-        self._range_starts: list[bytes] = []
-        """The start keys of the ranges that were read. The transaction uses them as queue keys."""
-        self._writes = WriteBuffer(fence, len(self._prefix))
-        self._is_over = False
-        self._may_commit = turn is None
-        """False while the function passed to `run` is running."""
-        self._is_committed = False
-        self._failure: Exception | None = None
-        """The error of a failed commit, or OutcomeUnknown while the commit is in flight."""
-        self._turn = turn
-        self.waits_in_doubt: Callable[[], bool] | None = None
-        """For `Dispatcher.wait_in_doubt`, on the write that decides the transaction."""
-        self.wanted_primary: tuple[bytes, int] | None = None
-        """A key of the partition that should decide, and that part's `ordered_writes`."""
-        self._two_phase: TwoPhaseCommit | None = None
-        """The last two-phase commit of the transaction, if any."""
-        self.needs_ticket = client._needs_tickets
-        """False once this attempt or an earlier one has a ticket (dispatch/tickets.py)."""
-        self.thread = NO_THREAD
-        """The thread in which `read_one` and the commit may start."""
-
-    def __repr__(self) -> str:
-        state = "over" if self._is_over else "open"
-        done = f"{len(self._read_set)} keys read, {len(self._writes.operations)} writes"
-        return f"<AsyncTransaction, {state}: {done}>"
-
-    async def begin(self) -> None:
-        """Connects, and starts the transaction's timeout."""
-        if self._dispatcher is not None:
-            raise InvalidArgument(
-                "the transaction has begun already; call `kv.begin()` again for another one"
-            )
-        self.begin_with(*await self._core.begin(self._timeout_s))
-
-    def begin_with(self, dispatcher: Dispatcher, deadline_s: float) -> None:
-        """Begins the transaction on a client that is connected."""
-        self._dispatcher, self._deadline.end_s = dispatcher, deadline_s
-        self._first_limits = dispatcher.routing.limits
-
-    @property
-    def may_start_here(self) -> bool:
-        """Whether `read_one` and the commit may start in the current thread.
-
-        The key queues belong to the event loop, and so do the map refreshes of an old cluster.
-        """
-        dispatcher = self._dispatcher
-        if dispatcher is None or not dispatcher.is_started or self._turn:
-            return False
-        return self.thread.is_current and dispatcher.routing.map.level >= LARGE_TRANSACTIONS
-
-    @property
-    def now_s(self) -> float:
-        """The time on the event loop's clock."""
-        return (self._dispatcher or self._require_open()[0]).loop.time()
-
-    async def has_limit_risen(self, problem: BaseException | None) -> bool:
-        """Returns whether `problem` refuses a value under a limit that has since risen."""
-        if self._dispatcher is None or not isinstance(problem, ValueTooLarge):
-            return False
-        return await fresh_limits(self._dispatcher, self._deadline.end_s) != self._first_limits
-
-    def end(self) -> TwoPhaseCommit | None:
-        """Refuses further reads and writes, and returns the two-phase commit, if any."""
-        self._is_over = True
-        return self._two_phase
-
-    # --- reads
-
-    def record_of(self, key: bytes) -> Record | None:
-        """Returns the committed record of `key`, which must have been read."""
-        return self._read_set[key]
-
-    def value_of(self, key: bytes) -> bytes | None:
-        """Returns the value of `key`, which must have been read, after the buffered writes."""
-        return self._writes.value_of(key, self._read_set[key])
-
-    def has_read(self, key: bytes) -> bool:
-        """Implements `RunningAttempt.has_read`."""
-        return not self._is_over and (key in self._read_set or self._ranges.covers(key))
-
-    async def ttl(self, full: bytes) -> float | None:
-        """Implements `AsyncTransaction.ttl`."""
-        await self.read_one(full)
-        record = self._read_set[full]
-        if self._writes.value_of(full, record) is None:
-            return 0.0
-        setter = self._writes.ttl_setter(full, record)
-        if setter is not None:
-            return None if setter.ttl_ms is None else setter.ttl_ms / 1000
-        if record is None or not record.expiry_ms:
-            return None
-        dispatcher, deadline_s = self._require_open()
-        return await read_ttl_ms(dispatcher, full, deadline_s) / 1000
-
-    def expect(self, full: bytes, seen: Record | bytes | None) -> None:
-        """Implements `AsyncTransaction.expect`."""
-        limits = self._require_open()[0].routing.limits
-        limits.check_key(full)
-        if isinstance(seen, bytes):
-            limits.check_value(seen)
-            self._conditions += compare_value(full, seen)
-        elif seen is not None and not isinstance(seen, Record):
-            raise InvalidArgument(
-                f"seen must be a Record, bytes or None, not {type(seen).__name__}; `get_record` "
-                "of the client returns a record, and `encode` the bytes of a value"
-            )
-        elif revision_of(self._read_set.setdefault(full, seen)) != revision_of(seen):
-            self._conditions.append(compare_unchanged(full, seen))
-
-    async def scan(self, key_range: ScanRange, *, skips_locks: bool) -> list[tuple[bytes, bytes]]:
-        """Returns the keys and values in `key_range`, with the buffered writes applied.
-
-        Also records the range, so that the commit validates it.
-        """
-        self._require_open()
-        start, end = bounds_of(key_range)
-        if key_range.is_empty or start >= end:
-            return []
-        await self._queue_for([start])
-        pages = await self._read_pages(key_range, skips_locks=skips_locks)
-        stored = dict(records_in(pages))
-        written = [key for key in self._writes.keys_between(start, end) if key not in stored]
-        rows: list[tuple[bytes, bytes]] = []
-        try:
-            for count, key in enumerate(sorted([*stored, *written], reverse=key_range.reverse), 1):
-                if not count % SLICE_KEYS:
-                    await sleep(0)
-                value = self._writes.value_of(key, stored.get(key))
-                if value is not None and not (skips_locks and is_lock_record(key, value)):
-                    rows.append((key, value))
-                if len(rows) == key_range.limit:
-                    pages = [page.within(*bounds_of(range_up_to(key_range, key))) for page in pages]
-                    break
-        finally:
-            # Record the read even if a buffered write raises, since that error depends on it.
-            if not self._is_over:
-                self._ranges.add(pages)
-        self._require_open()  # another task may have committed without validating this read
-        return rows
-
-    async def _read_pages(
-        self, key_range: ScanRange, *, skips_locks: bool = False
-    ) -> list[RangePage]:
-        await self.thread.leave()
-        dispatcher, deadline_s = self._context
-        await require_versioned_rules(dispatcher, deadline_s, "a range in a transaction")
-        self._range_starts.append(key_range.start)
-
-        def is_listed(key: bytes, record: Record) -> bool:
-            is_skipped = skips_locks and is_lock_record(key, record.value)
-            return key not in self._writes and not is_skipped
-
-        return await read_pages(dispatcher, key_range, is_listed, self._deadline)
-
-    async def read_one(self, key: bytes) -> None:
-        """Reads `key`, unless it was read before."""
-        self._require_open()[0].routing.limits.check_key(key)
-        if key not in self._read_set:
-            self._allow_for(1)
-            await self._queue_for([key])
-            dispatcher, deadline_s = self._require_open()
-            dispatcher._check_open()
-            calls = self.thread.calls_or(dispatcher)
-            self._keep({key: await read_record(calls, key, deadline_s)})
-
-    async def read(self, wanted: Iterable[bytes]) -> None:
-        """Reads those of the `wanted` keys that were not read yet."""
-        limits, keys = self._require_open()[0].routing.limits, list[bytes]()
-
-        def add(key: bytes) -> None:
-            limits.check_key(key)
-            if key not in self._read_set:
-                keys.append(key)
-
-        await in_turns(wanted, add)
-        if keys:
-            self._allow_for(len(keys))
-            await self._queue_for(keys[:SLICE_KEYS])
-        for some in slices_of(keys, _READ_KEYS):
-            dispatcher, deadline_s = self._require_open()
-            self._keep(await read_records(dispatcher, some, deadline_s))
-
-    def _keep(self, records: dict[bytes, Record | None]) -> None:
-        """Adds `records` to the reads that the commit validates. Raises InvalidArgument if another
-        task or thread has begun the commit, which may have missed them."""
-        if not self._is_over:
-            for key, record in records.items():
-                self._read_set.setdefault(key, record)  # of two concurrent reads, keep the first
-                self._read_bytes += 0 if record is None else len(record.value)
-        self._require_open()
-
-    def _allow_for(self, more_keys: int = 0, more_bytes: int = 0) -> None:
-        """Extends the deadline, if it may grow, for the transaction's size and that much more."""
-        ranges, writes = self._ranges.totals, len(self._writes.operations)
-        keys = len(self._read_set) + len(self._conditions) + ranges.keys + writes
-        self._deadline.allow_for(keys + more_keys, self._read_bytes + ranges.size + more_bytes)
-
-    async def _queue_for(self, keys: list[bytes]) -> None:
-        """Before a read of `keys`, waits for a ticket if their nodes are overloaded. Before the
-        first read, also waits for this client's other transactions on these keys."""
-        if self._dispatcher is not None and self._dispatcher.delays.reports:
-            await self._take_ticket(map(self._dispatcher.partition_of, keys))
-        is_first = not self._read_set and not self._ranges
-        if self._turn is not None and is_first and self._turn.is_contended(keys):
-            await self.thread.leave()
-            await self._turn.wait_for_turn(keys, self._context[1])
-
-    async def _take_ticket(self, partitions: Iterable[int]) -> None:
-        """Waits for a ticket if the transaction has none, and `partitions` are overloaded."""
-        dispatcher, deadline_s = self._context
-        if self.needs_ticket and dispatcher.delays.overloaded():
-            await self.thread.leave()
-            if await dispatcher.tickets.admit(sorted(set(partitions)), deadline_s):
-                self.needs_ticket = False
-
-    def _strip_prefix(self, key: bytes) -> bytes:
-        """Returns `key` without the client's prefix."""
-        return key[len(self._prefix) :]
-
-    # --- writes
-
-    def add(self, prefix: bytes, operation: Write[Any]) -> None:
-        """Buffers `operation`, whose key lacks `prefix`."""
-        dispatcher, _ = self._require_open()
-        if not isinstance(operation, WRITE_TYPES):
-            raise not_a_write_error(operation)
-        limits = dispatcher.routing.limits
-        self._writes.add(*encode_operation(prefix, operation, self._fence, limits), limits)
-
-    def delete_range(self, key_range: ScanRange) -> None:
-        """Buffers the delete of `key_range`."""
-        dispatcher, _ = self._require_open()
-        first, last = bounds_of(key_range)
-        if first < last:
-            self._writes.delete_range(first, last, dispatcher.routing.limits)
-
-    async def _look_up_deleted_ranges(self, dispatcher: Dispatcher) -> None:
-        """Reads the ranges of `delete_range`, and adds a delete for each stored key.
-
-        The locks that the client holds stay, with their queues.
-        """
-        for start, end in self._writes.deleted_ranges:
-            pages = await self._read_pages(ScanRange(start, None if end == KEYS_END else end))
-            self._ranges.add(pages)
-            stored = (key for key, _record in records_in(pages) if key not in self._writes.by_key)
-            keys = without_locks(stored, self._core.keys_in_use.locks())
-            await in_turns(keys, lambda key: self._writes.delete(key, dispatcher.routing.limits))
-
-    # --- commit
-
-    def _require_open(self) -> DispatcherAndDeadline:
-        """Returns the dispatcher and deadline. Raises InvalidArgument unless still open."""
-        if self._is_committed:
-            raise InvalidArgument(
-                "the transaction is over and has committed; this call is not part of it"
-            )
-        if self._dispatcher is None or self._is_over:
-            raise InvalidArgument(
-                "the transaction is over, or has not begun; its reads and writes belong in the "
-                "function passed to `run`, or inside `async with kv.begin() as txn:`"
-            )
-        return self._dispatcher, self._deadline.of_request(self._dispatcher.loop)
+class TxnState(TxnContents):
+    """One attempt of a transaction: its contents, and their commit."""
 
     async def commit(self, *, in_order: bool = False) -> None:
         """Implements `AsyncTransaction.commit`."""
@@ -406,13 +87,13 @@ class TxnState:
                 self.earn_ticket()
             raise
         self._failure, self._is_committed = None, True
-        if dispatcher.delays.reports:
+        if dispatcher.cluster.has_delays:
             self.earn_ticket()
 
     def earn_ticket(self) -> None:
         """Records that the nodes have served the transaction, whether or not they committed it."""
         dispatcher = self._dispatcher
-        if dispatcher is None or not dispatcher.delays.reports:
+        if dispatcher is None or not dispatcher.cluster.has_delays:
             return
         partitions = dispatcher.partitions_of(self.used_keys[:SLICE_KEYS])
         if len(partitions) == 1 and not (self._read_set or self._ranges):
@@ -438,14 +119,14 @@ class TxnState:
             await self.confirm_reads(in_order=in_order)
             return
         parts = await self._parts(dispatcher, self._writes.operations)
-        if dispatcher.delays.reports and len(parts) > 1:
+        if dispatcher.cluster.has_delays and len(parts) > 1:
             await self._take_ticket(parts)
         large_size = await self._size_if_large(parts)
         if large_size is None and in_order:
             size = size_of(parts.values())
             large_size = size if needs_reservations(dispatcher, parts, size) else None
         deadline_s = self._context[1]
-        if dispatcher.routing.map.level < LEVEL:
+        if dispatcher.cluster.level < LEVEL:
             calls = self.thread.calls_or(dispatcher)
             await require_support(calls, deadline_s, self._writes.changes())
         if dispatcher.loop.time() > deadline_s:
@@ -612,19 +293,13 @@ class TxnState:
         deleted = [start for start, _end in self._writes.deleted_ranges]
         return [*self._read_set, *self._writes.by_key, *self._range_starts, *deleted]
 
-    @property
-    def _context(self) -> DispatcherAndDeadline:
-        """The dispatcher and the deadline, available even after the transaction has ended."""
-        dispatcher = self._dispatcher or self._require_open()[0]
-        return dispatcher, self._deadline.of_request(dispatcher.loop)
-
     async def changed(self) -> bytes | None:
         """Implements `AsyncTransaction.changed`."""
         return None if self._dispatcher is None else await self._find_changed_key(None)
 
     async def _find_changed_key(self, responses: list[Receipt] | None) -> bytes | None:
         """Implements `changed`. Appends the receipts of the rereads to `responses`."""
-        for keys in slices_of(list(self._read_set), _READ_KEYS):
+        for keys in slices_of(list(self._read_set), READ_KEYS):
             dispatcher, deadline_s = self._context
             found = {key: self._read_set[key] for key in keys}
             changed = await find_changed_key(dispatcher, found, deadline_s, responses)
@@ -646,7 +321,7 @@ class TxnState:
         self, part: TxnPart, dispatcher: Dispatcher, deadline_s: float
     ) -> None:
         """Commits a single-partition transaction with one log entry."""
-        dispatcher._check_open()
+        dispatcher.check_open()
         argument = encode_transaction(part.transaction)
         calls = self.thread.calls_or(dispatcher)
         response = calls.write(OperationKind.TRANSACTION, part.key, argument, deadline_s)

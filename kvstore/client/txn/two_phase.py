@@ -159,7 +159,7 @@ class TwoPhaseCommit:
         return len(self._cleanups) > _BATCH_RESOLVES_ABOVE
 
     async def _commit(self, in_order: bool) -> dict[PartitionId, StepResult]:
-        start_index = self._dispatcher.indexes.of(self._primary)
+        start_index = self._dispatcher.cluster.applied_index(self._primary)
         if self._may_renew():
             key = self._parts[self._primary].key
             self._lease = TxnLease(self._dispatcher, key, self._id, start_index)
@@ -182,7 +182,7 @@ class TwoPhaseCommit:
 
     def _may_renew(self) -> bool:
         """Returns whether nodes grant a lease, which is only for users who may write."""
-        return self._dispatcher.routing.map.level >= levels.SLOW_LINKS and self._has_writes()
+        return self._dispatcher.cluster.level >= levels.SLOW_LINKS and self._has_writes()
 
     def _has_writes(self) -> bool:
         return any(len(each.kinds) > each.kinds.count(_GET) for each in self._parts.values())
@@ -247,7 +247,7 @@ class TwoPhaseCommit:
             [self._parts[partition].key for partition in self._others],
             self._parts[self._primary].transaction,
         )
-        if self._dispatcher.delays.reports and self._dispatcher.delays.overloaded():
+        if self._dispatcher.cluster.has_delays and self._dispatcher.cluster.is_overloaded:
             self._stop_renewing()  # a renewal would only queue up behind the commit
         try:
             try:
@@ -272,7 +272,7 @@ class TwoPhaseCommit:
         await self._resolve_intents(results, decision.writes, decision.number)
 
     def _send(self, kind: OperationKind, partition: PartitionId, step: bytes) -> Future[Any]:
-        self._dispatcher._check_open()
+        self._dispatcher.check_open()
         key, deadline_s = self._parts[partition].key, self._deadline_of(step)
         self._piggybacked.before_step(partition)
         response = self._dispatcher.write(kind, key, step, deadline_s, self._receipts)
@@ -292,7 +292,7 @@ class TwoPhaseCommit:
 
         The request has its own deadline. Such requests are batched, and sent every `interval_s`.
         """
-        self._dispatcher._check_open()
+        self._dispatcher.check_open()
         deadline_s = self._dispatcher.loop.time() + _RESOLVE_TIMEOUT_S
         key = self._parts[partition].key
         receipts = self._receipts if kind is OperationKind.RESOLVE else None
@@ -365,17 +365,17 @@ class TwoPhaseCommit:
 
 def require_two_phase_commit(dispatcher: Dispatcher) -> None:
     """Raises Unavailable while any node's release lacks cross-partition transactions."""
-    if dispatcher.routing.map.level < levels.ELASTIC:
-        dispatcher.refresher.request()  # the level may have risen since the last map
+    if dispatcher.cluster.level < levels.ELASTIC:
+        dispatcher.cluster.request_map()  # the level may have risen since the last map
         raise Unavailable(
             "nodes of an earlier release have only single-partition transactions: "
-            + upgrade_advice(dispatcher.routing.map)
+            + upgrade_advice(dispatcher.cluster.map)
         )
 
 
 def not_applied_error(dispatcher: Dispatcher, problem: str) -> KVStoreError:
     """Returns the error for an unanswered commit step that cannot have written anything."""
-    if dispatcher.delays.overloaded():
+    if dispatcher.cluster.is_overloaded:
         problem += f", because {OVERLOADED}"
     return closed_error() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
 

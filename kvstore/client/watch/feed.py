@@ -372,7 +372,7 @@ class Feed:
 
     def _leads_all(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
         """Returns whether `replica` is still the presumed leader of all `partitions`."""
-        target = self._dispatcher.routing.presumed_leader
+        target = self._dispatcher.cluster.presumed_leader
         return all(target(PartitionId(each)).replica == replica for each in partitions)
 
     def _on_shared_poll_refused(self, partitions: Iterable[int]) -> None:

@@ -89,7 +89,7 @@ class InitialScan:
             except (ScanExpired, Unavailable, ResourceExhausted):
                 if not has_begun:
                     raise
-                self._dispatcher.routing.require_own_cluster()
+                self._dispatcher.cluster.require_own_cluster()
                 await asyncio.sleep(PAUSE_S)
             await self._inbox.wait_for_space()
         return self._position.revisions

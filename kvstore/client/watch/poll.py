@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Final
 
+from kvstore.client.dispatch.cluster_view import ClusterView
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.idle_timeouts import IdleTimeouts
-from kvstore.client.dispatch.routing import Routing
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
 from kvstore.client.transport.retry import RetryVerdict, backoff_s, classify_error
 from kvstore.client.watch.subscribers import PartitionResponse
@@ -66,8 +66,8 @@ class PollTargets:
     Any replica can serve events. The leader sees changes first, so it is preferred if it is known.
     """
 
-    def __init__(self, routing: Routing, random: Random, now_s: Callable[[], float]) -> None:
-        self._routing = routing
+    def __init__(self, cluster: ClusterView, random: Random, now_s: Callable[[], float]) -> None:
+        self._cluster = cluster
         self._random = random
         self._now_s = now_s
         self._failures: dict[int, int] = {}
@@ -91,7 +91,7 @@ class PollTargets:
             if left_s > 0:
                 waits_s = min(waits_s or left_s, left_s)
             else:
-                node = self._routing.presumed_leader(PartitionId(partition))
+                node = self._cluster.presumed_leader(PartitionId(partition))
                 found.setdefault(node.replica, []).append(partition)
         return found, waits_s
 
@@ -109,7 +109,7 @@ class PollTargets:
         """Records that `replica` did not serve `partitions`, so that others are tried first."""
         self.problem = problem
         for partition in partitions:
-            self._routing.avoid_replica(PartitionId(partition), replica)
+            self._cluster.avoid_replica(PartitionId(partition), replica)
             self._back_off(partition, IMMEDIATE_RETRIES)
 
     def record_no_history(self, partition: int, problem: str) -> None:
@@ -265,7 +265,7 @@ class EventPoller:
     def __init__(
         self, dispatcher: Dispatcher, random: Random, *, keys_only: bool, previous: bool
     ) -> None:
-        self.sources = PollTargets(dispatcher.routing, random, dispatcher.loop.time)
+        self.sources = PollTargets(dispatcher.cluster, random, dispatcher.loop.time)
         self.throttle = PollThrottle(random)
         self.idle_timeouts = IdleTimeouts(dispatcher.loop)
         """Extends waits for changes while the responses of polls arrive."""
@@ -293,12 +293,12 @@ class EventPoller:
         Raises InvalidArgument if the node rejects the request, and Unauthenticated,
         PermissionDenied or ClusterReplaced.
         """
-        routing, sources = self._dispatcher.routing, self.sources
-        if replica not in routing.nodes:
+        cluster, sources = self._dispatcher.cluster, self.sources
+        if replica not in cluster.nodes:
             sources.record_failure(positions, replica, "the node has left the cluster")
             return []
-        address = routing.nodes[replica].address
-        cluster_id, epoch = routing.header
+        address = cluster.nodes[replica].address
+        cluster_id, epoch = cluster.id, cluster.map.epoch
         request = pb.EventsRequest(
             cluster_id=cluster_id,
             map_epoch=epoch,
@@ -313,14 +313,14 @@ class EventPoller:
             request.wait_ms = 0  # only a response shows that the failure is over
         method = self._throttled_method if is_throttled else self._method
         timeout_s = self.throttle.timeout_s(wait_ms, is_throttled=is_throttled)
-        if self._dispatcher.delays.reports:  # in whole seconds, so that the headers repeat
-            timeout_s += int(self._dispatcher.delays.timer_s(0.0, address))
+        if self._dispatcher.cluster.has_delays:  # in whole seconds, so that the headers repeat
+            timeout_s += int(self._dispatcher.cluster.timer_s(0.0, address))
         asked_s = self._dispatcher.loop.time()
         try:
             response = await self._call(address, method, request, timeout_s)
         except Exception as error:  # after any failure, try other replicas
             return self._on_poll_failed(replica, address, positions, error)
-        routing.record_own_cluster()
+        cluster.record_own_cluster()
         self.throttle.record_suggestion(response.suggested_wait_ms)
         if response.HasField("map"):
             self._dispatcher.adopt_map(response.map)
@@ -341,7 +341,7 @@ class EventPoller:
         Raises the error if any other replica would refuse the poll too. Returns a response that
         says "no history" for each partition whose replicas all have watches disabled.
         """
-        routing = self._dispatcher.routing
+        cluster = self._dispatcher.cluster
         failure = classify_error(error, address)
         if failure.verdict in _REFUSALS:
             raise failure.error() from error
@@ -353,9 +353,9 @@ class EventPoller:
         # With very many watchers, try another replica first, so that they do not all refresh the
         # map at once.
         if not self.throttle.is_active or any(map(self.sources.is_failing, positions)):
-            self._dispatcher.refresher.request(avoid=address)
+            self._dispatcher.cluster.request_map(avoid=address)
         self.sources.record_failure(positions, replica, problem)
-        routing.require_own_cluster()
+        cluster.require_own_cluster()
         if WATCHES_DISABLED not in problem:
             return []
         for partition in positions:
@@ -363,7 +363,7 @@ class EventPoller:
         return [
             PartitionResponse(partition, after, (), after, 0, problem, has_history=False)
             for partition, after in positions.items()
-            if self._refused_by[partition].issuperset(routing.routes[partition].replicas)
+            if self._refused_by[partition].issuperset(cluster.replicas_of(partition))
         ]
 
     async def _call(
@@ -373,7 +373,7 @@ class EventPoller:
         request: pb.EventsRequest,
         timeout_s: float,
     ) -> pb.EventsResponse:
-        connection = self._dispatcher.connections.to(address)
+        connection = self._dispatcher.cluster.connections.to(address)
         if not connection.is_ready() and not await connection.connected(CONNECT_TIMEOUT_S):
             raise CallFailed(Code.UNAVAILABLE, "it cannot be reached")
         return await connection.call(method, request, timeout_s)
@@ -388,7 +388,7 @@ class EventPoller:
         dispatcher, sources = self._dispatcher, self.sources
         is_served = reported.status in (_OK, _GONE)
         if not is_served:
-            name = dispatcher.routing.nodes[replica].node_id
+            name = dispatcher.cluster.nodes[replica].node_id
             sources.record_failure(
                 [partition], replica, f"{name} cannot report the changes of partition {partition}"
             )
@@ -396,7 +396,7 @@ class EventPoller:
         is_hint_trusted = not is_served or not sources.is_failing(partition)
         if (
             reported.leader
-            and reported.leader != dispatcher.routing.routes[partition].leader
+            and reported.leader != dispatcher.cluster.leader_of(partition)
             and is_hint_trusted
         ):
             dispatcher.learn_leaders({PartitionId(partition): ReplicaId(reported.leader)})

@@ -145,7 +145,7 @@ class WatchRun:
         """Finds the starting revisions, runs any initial scan, and subscribes to the changes."""
         core, options, since = self._core, self._options, self._since
         dispatcher, deadline_s = await core.begin(options.timeout_s)
-        self.inbox.raise_seen_index = dispatcher.routing.raise_seen_index
+        self.inbox.raise_seen_index = dispatcher.cluster.raise_seen_index
         feeds = feeds_of(core, dispatcher)
         feed = feeds.feed(keys_only=options.keys_only, previous=options.previous)
         key_range = ScanRange(since.start, since.end, keys_only=options.keys_only)
@@ -232,7 +232,7 @@ async def _subscribe_from_now(
 
 def _checked_cursor(since: WatchCursor, dispatcher: Dispatcher) -> WatchCursor:
     """Returns `since` with this cluster's id. Raises InvalidArgument for a mismatched cursor."""
-    cluster_id = dispatcher.routing.header[0]
+    cluster_id = dispatcher.cluster.id
     if since.cluster_id not in ("", cluster_id):
         raise InvalidArgument(
             f"the cursor is for cluster {since.cluster_id}, not {cluster_id}: begin again with "
@@ -242,5 +242,5 @@ def _checked_cursor(since: WatchCursor, dispatcher: Dispatcher) -> WatchCursor:
     if last >= count:
         raise InvalidArgument(f"the cursor names partition {last}; there are {count}")
     if since.end == since.start + b"\0":
-        dispatcher.routing.limits.check_key(since.start)
+        dispatcher.cluster.limits.check_key(since.start)
     return replace(since, cluster_id=cluster_id)

@@ -26,6 +26,7 @@ from kvstore import (
     TransactionConflict,
     Unauthenticated,
 )
+from kvstore.client import gateway_hooks
 from kvstore.redis.core.layout import DATABASES, ValueType, unpack_value
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.core.sweep_plan import CHECKS_PER_HINT, DatabasePlan
@@ -406,7 +407,7 @@ class _DatabaseSweep:
     async def _readable_state_keys(self) -> list[bytes]:
         """Returns the keys that would hold a mirror's state. Raises _MirrorTarget if one does."""
         if self._state_keys is None:
-            rights = await self._kv._own_rights()
+            rights = await gateway_hooks.own_rights(self._kv)
             self._state_keys = []
             for length in range(len(self._database) + 1):
                 key = self._database[:length] + MIRROR_STATE_NAME

@@ -10,6 +10,7 @@ from contextlib import aclosing
 from typing import Final
 
 from kvstore import KVStoreError, Outcome
+from kvstore.client import gateway_hooks
 from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.cursors import parse_cursor
 from kvstore.redis.core.glob import compile_glob, literal_prefix
@@ -155,7 +156,7 @@ async def _flush_in_steps(store: UserStore, databases: range) -> Reply:
     """Deletes nothing unless the user may delete everything. A later error says what was done."""
     ranges, deleted = [store.layout.key_range(each) for each in databases], 0
     for each in ranges if len(ranges) > 1 else ():
-        await store.client._require_deletable(*each)
+        await gateway_hooks.require_deletable(store.client, *each)
     for start, end in ranges:
         try:
             deleted += await store.client.delete_range(start=start, end=end)

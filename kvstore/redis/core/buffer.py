@@ -13,6 +13,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from kvstore import UNSET, AsyncSnapshot, AsyncTransaction, ConditionFailed, KVStoreError, Outcome
+from kvstore.client import gateway_hooks
 from kvstore.redis.core.layout import MARKER, ValueType, pack_value, unpack_value
 from kvstore.redis.core.reads import (
     KEYS_PER_TURN,
@@ -277,7 +278,7 @@ class TransactionBuffer:
             else:
                 kv_txn = await self.flush()
                 if waits_in_doubt is not None:
-                    kv_txn._wait_in_doubt(waits_in_doubt)
+                    gateway_hooks.wait_in_doubt(kv_txn, waits_in_doubt)
                 await kv_txn.commit(in_order=in_order)
                 self.pages.ahead.note_commit(kv_txn)
         except KVStoreError as problem:
@@ -332,7 +333,7 @@ class TransactionBuffer:
                 await asyncio.sleep(0)
         for key, message in self.messages:
             kv_txn.put(key, message, ttl=MESSAGE_TTL_S)
-        kv_txn._decide_at(self.store.channels_key, len(self.messages))
+        gateway_hooks.decide_at(kv_txn, self.store.channels_key, len(self.messages))
         return kv_txn
 
     async def _flush_pages(self, kv_txn: AsyncTransaction[bytes]) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from kvstore import AsyncSnapshot, AsyncTransaction, DeadlineExceeded, Record, TransactionConflict
+from kvstore.client import gateway_hooks
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.tree.errors import BudgetExceeded
 
@@ -196,7 +197,7 @@ class TransactionReads:
         await self.fetch_records([key for key in used if self.values[key] is not None])
         kv_txn = await self.begin()
         await self.add_to(kv_txn)
-        kv_txn._decide_at(self._store.channels_key)
+        gateway_hooks.decide_at(kv_txn, self._store.channels_key)
         await kv_txn.commit(in_order=in_order)
 
     async def find_changed_key(self) -> bytes | None:

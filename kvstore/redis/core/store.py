@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvstore import AsyncClient
+from kvstore.client import gateway_hooks
 from kvstore.redis.core.cursors import CursorStore
 from kvstore.redis.core.layout import DATABASES, KeyLayout
 from kvstore.redis.core.optional_writes import OptionalWrites
@@ -46,7 +47,7 @@ class UserStore:
         """Returns how many of this gateway's subscriptions match a channel."""
         self.number = next(_NUMBERS)
         """Identifies the user in caches that all users share."""
-        self.rights = client._assumed_rights()
+        self.rights = gateway_hooks.assumed_rights(client)
         """What the user may do, as of the last poll of the settings. The gateway's own requests
         stay within these rights, so that the audit log shows only refusals of commands."""
         self.optional_writes = OptionalWrites(client, lambda key: self.rights.may_write(key))  # noqa: PLW0108 - the rights change

@@ -18,6 +18,7 @@ from typing import Any, Final
 import structlog
 
 from kvstore import KVStoreError, PermissionDenied, ReadOnly, Unauthenticated
+from kvstore.client import gateway_hooks
 from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.notifications.channels import EVENTS, SETTING
@@ -163,7 +164,7 @@ class NotificationSetting:
         """Updates the user's rights, and returns the settings and event keys to leave alone."""
         store, layout = self._store, self._store.layout
         try:
-            rights = await store.client._own_rights()
+            rights = await gateway_hooks.own_rights(store.client)
         except Unauthenticated:
             self._pause_s = _RIGHTS_S
             return {self._shared_key, *self._keys}

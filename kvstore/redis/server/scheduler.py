@@ -28,6 +28,7 @@ from kvstore import (
     TransactionConflict,
     Unavailable,
 )
+from kvstore.client import gateway_hooks
 from kvstore.redis.core.buffer import TransactionBuffer
 from kvstore.redis.core.reads import LONG_TIMEOUT_S, key_changed_error
 from kvstore.redis.core.store import UserStore
@@ -66,7 +67,9 @@ class JobScheduler:
 
     def __init__(self, store: UserStore, timeout_s: float, statistics: GatewayStatistics) -> None:
         self.waiters = BlockedCommands(store.client, self._wake)
-        self.window = JobWindow(self.submit, timeout_s, store.client._is_overloaded)
+        self.window = JobWindow(
+            self.submit, timeout_s, lambda: gateway_hooks.is_overloaded(store.client)
+        )
         self._loop = asyncio.get_running_loop()
         self._store = store
         self._timeout_s = timeout_s
@@ -225,7 +228,7 @@ class JobScheduler:
     def _job_timeout_s(self) -> float:
         """Returns the time for a job. In an overload, a job that has begun gets longer, because its
         failure would waste its work, and would make the worker of a job queue exit."""
-        if self._store.client._is_overloaded():
+        if gateway_hooks.is_overloaded(self._store.client):
             return max(self._timeout_s, _OVERLOAD_TIMEOUT_S)
         return self._timeout_s
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Seen, Unauthenticated
+from kvstore.client import gateway_hooks
 from kvstore.redis.collections.sweeper import sweep_forever
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
@@ -132,7 +133,7 @@ class GatewayUsers:
 
         Raises if it is unreachable.
         """
-        if not await self._anonymous_client._needs_login():
+        if not await gateway_hooks.needs_login(self._anonymous_client):
             with suppress(Unauthenticated, PermissionDenied):
                 await self._anonymous_client.get(self._layout.prefix, consistency=_ANY_REPLICA)
                 return True
@@ -141,7 +142,7 @@ class GatewayUsers:
 
     async def check_cluster_responds(self) -> None:
         """Raises if no node responds. An outage of some partitions does not count."""
-        if self.needs_login and await self._anonymous_client._needs_login():
+        if self.needs_login and await gateway_hooks.needs_login(self._anonymous_client):
             return
         with suppress(Unauthenticated, PermissionDenied):
             await self._anonymous_client.cluster_map()
@@ -226,14 +227,14 @@ class GatewayUsers:
 
     async def _check_token(self, client: AsyncClient) -> None:
         timeout_s = self._timeout_s + _REFUSAL_DELAY_S
-        if (await client._own_rights(timeout_s)).is_known:
+        if (await gateway_hooks.own_rights(client, timeout_s)).is_known:
             return
         with suppress(PermissionDenied):  # a denial proves that the token is valid
             await client.get(self._layout.prefix, consistency=_ANY_REPLICA, timeout_s=timeout_s)
 
     async def _new_user(self, client: AsyncClient) -> GatewayUser:
         value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
-        client._needs_tickets = False  # see job_window.py
+        gateway_hooks.switch_off_tickets(client)  # see job_window.py
         store = UserStore(
             client, self._layout, value_bytes_max, self.count_subscribers, self._sweep_plans
         )

@@ -255,7 +255,7 @@ async def _yield_if_many(parts: list[T]) -> list[T]:
 
 async def _has_raised_limit(client: AsyncClient, timeout_s: float) -> bool:
     dispatcher, _ = await ensure_connected(client, timeout_s)
-    return dispatcher.routing.limits.value_bytes_max > VALUE_BYTES_MAX_DEFAULT
+    return dispatcher.cluster.limits.value_bytes_max > VALUE_BYTES_MAX_DEFAULT
 
 
 async def _read_each(

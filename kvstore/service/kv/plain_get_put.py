@@ -43,7 +43,7 @@ def queue_get(dispatcher: Dispatcher, request: pb.GetRequest, deadline_s: float)
             level, request.min_index if level is Consistency.SESSION else None
         )
     key = request.key
-    dispatcher.routing.limits.check_key(key)
+    dispatcher.cluster.limits.check_key(key)
     return dispatcher.query(kind, dispatcher.partition_of(key), key, deadline_s, bound)
 
 
@@ -96,7 +96,7 @@ class GetPutCalls:
         key, value = request.key, request.value
         if dispatcher is None or len(request.ListFields()) != bool(key) + bool(value):
             return None
-        limits = dispatcher.routing.limits
+        limits = dispatcher.cluster.limits
         deadline_s = dispatcher.loop.time() + time_left_s(context)
         receipts: list[Receipt] = []
         try:

@@ -54,10 +54,10 @@ class SnapshotCoordinator:
         """Closes the caller's snapshot on the nodes with these replica ids, if they respond."""
         core = self._caller_client()._core
         dispatcher, _ = await core.begin(timeout_s)
-        nodes = [each for each in dispatcher.routing.map.nodes if each.replica in replicas]
+        nodes = [each for each in dispatcher.cluster.map.nodes if each.replica in replicas]
         request = pb.SnapshotRequest(step=pb.SNAPSHOT_STEP_CLOSE, snapshot_id=snapshot_id)
         calls = [
-            dispatcher.connections.to(each.address).call(SNAPSHOT, request, timeout_s)
+            dispatcher.cluster.connections.to(each.address).call(SNAPSHOT, request, timeout_s)
             for each in nodes
         ]
         await asyncio.gather(*calls, return_exceptions=True)
@@ -73,7 +73,7 @@ class SnapshotCoordinator:
                 return await _attempt(views, deadline_s, has_waited)
             except AttemptFailed as problem:
                 failure, failures = problem.failure, failures + 1
-            dispatcher.refresher.request()
+            dispatcher.cluster.request_map()
             delay_s = backoff_s(failures, core.random)
             is_late = dispatcher.loop.time() + delay_s >= retry_until_s
             if failure.is_final or is_late or failures >= ATTEMPTS_MAX:

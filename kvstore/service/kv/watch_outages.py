@@ -98,7 +98,7 @@ class WatchOutages:
             statuses = await _statuses(dispatcher)
             is_cut_off = any(_is_reached_by_others(dispatcher, each, statuses) for each in lost)
             # The other nodes may be dead, or doing better. So a caller should look, and may return.
-            is_in_minority = 2 * len(statuses) <= len(dispatcher.routing.nodes)
+            is_in_minority = 2 * len(statuses) <= len(dispatcher.cluster.nodes)
         group.lost, group.is_cut_off = lost, is_cut_off
         for run, context in list(group.streams.items()):
             if is_cut_off or is_in_minority:
@@ -125,10 +125,10 @@ async def _statuses(dispatcher: Dispatcher) -> list[admin_pb2.StatusResponse]:
     """Returns the status of each node that responds."""
 
     async def ask(address: str) -> admin_pb2.StatusResponse:
-        connection = dispatcher.connections.to(address)
+        connection = dispatcher.cluster.connections.to(address)
         return await connection.call(STATUS, admin_pb2.StatusRequest(), _STATUS_TIMEOUT_S)
 
-    calls = [ask(node.address) for node in dispatcher.routing.nodes.values()]
+    calls = [ask(node.address) for node in dispatcher.cluster.nodes.values()]
     results = await asyncio.gather(*calls, return_exceptions=True)
     return [each for each in results if not isinstance(each, BaseException)]
 
@@ -138,8 +138,8 @@ def _is_reached_by_others(
 ) -> bool:
     """Returns whether one of `statuses` knows a leader of `partition`, or hears from a majority of
     its replicas although this node does not."""
-    routing, group = dispatcher.routing, group_of(PartitionId(partition))
-    holders = {routing.nodes[each].node_id for each in routing.routes[partition].replicas}
+    cluster, group = dispatcher.cluster, group_of(PartitionId(partition))
+    holders = {cluster.nodes[each].node_id for each in cluster.replicas_of(partition)}
     has_majority = 2 * len(holders & {each.node_id for each in statuses}) > len(holders)
     for status in statuses:
         if any(each.group_id == group and each.leader_replica_id for each in status.replicas):

@@ -12,7 +12,7 @@ from tests.client.thin_world import MIB, ThinWorld
 def announce_overload(kv):
     dispatcher = dispatcher_of(kv)
     for node in dispatcher.routing.nodes.values():
-        dispatcher.delays.record(node.address, 800, True)
+        dispatcher.health.record_delay(node.address, 800, True)
 
 
 def test_a_slow_call_is_not_repeated_in_an_overload_and_its_error_says_why():

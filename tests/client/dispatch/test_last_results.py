@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore import AsyncClient, Client
-from kvstore.client.dispatch import last_results
+from kvstore.client.dispatch import write_queue
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from kvstore.codec.results import LARGE_BYTES
 from tests.client.background import BackgroundCluster
@@ -60,7 +60,7 @@ async def test_closing_sends_nothing_if_a_later_write_has_released_it(
 async def test_closing_completes_although_the_leader_does_not_respond(
     cluster: FakeCluster, kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(last_results, "RELEASE_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(write_queue, "RELEASE_TIMEOUT_S", 0.05)
     await kv.put("job", LARGE)
     await kv.delete("job", return_previous=True)
     cluster.leader_of(b"job").always = hang

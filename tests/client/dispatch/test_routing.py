@@ -8,15 +8,11 @@ from random import Random
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.dispatch.routing import MergedScanRoute, Routing
+from kvstore.client.dispatch.routing import MergedScanRoute
 from kvstore.client.transport import map_refresh as refresh
-from kvstore.cluster.ids import NodeId, PartitionId, ReplicaId
-from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
-from kvstore.codec.limits import Limits
 from kvstore.codec.merged_page import Fallback
 from kvstore.errors import Unavailable
-from kvstore.generated.kvstore.v1 import kv_pb2, map_pb2
-from kvstore.net.wire.map import map_to_wire
+from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import FakeCluster, Fault, dispatcher_of
 from tests.support.waiting import until
@@ -202,7 +198,7 @@ async def test_the_new_leader_is_found_while_the_old_one_is_suspected(
 
 def leader_in(kv: AsyncClient, key: bytes, cluster: FakeCluster) -> int | None:
     """Returns the leader of the key's partition as far as the client knows."""
-    return dispatcher_of(kv).routing.routes[cluster.partition_of(key)].leader
+    return dispatcher_of(kv).cluster.leader_of(cluster.partition_of(key))
 
 
 async def test_one_stuck_partition_does_not_hold_up_the_others(cluster: FakeCluster) -> None:
@@ -305,50 +301,7 @@ async def test_status_shows_leaders_lag_and_unreachable_nodes(
     assert not status.is_healthy
 
 
-# --- routes, without a network
-
-
-def make_map(epoch: int = 1, partitions: int = 3) -> map_pb2.ClusterMap:
-    nodes = tuple(NodeInfo(ReplicaId(i), NodeId(f"n{i}"), f"h:{i}") for i in (1, 2, 3))
-    replicas = (ReplicaId(1), ReplicaId(2), ReplicaId(3))
-    infos = tuple(PartitionInfo(PartitionId(i), replicas) for i in range(partitions))
-    settings = ClusterSettings(partitions, 3, 4096, 1 << 20)
-    return map_to_wire(ClusterMap("c", epoch, nodes, infos, settings), Limits(), {})
-
-
-def make_routing(*down: str) -> Routing:
-    routing = Routing(Random(1), lambda: 0.0, down.__contains__)
-    assert routing.adopt_map(make_map()) is None
-    return routing
-
-
-def test_without_a_leader_replicas_are_asked_in_turn() -> None:
-    routing = make_routing()
-    asked = []
-    for _ in range(4):
-        asked.append(routing.presumed_leader(PartitionId(0)).replica)
-        routing.avoid_replica(PartitionId(0), asked[-1])
-    assert asked == [1, 2, 3, 1]
-
-
-def test_replicas_that_are_down_are_skipped_unless_all_are_down() -> None:
-    assert make_routing("h:1", "h:2").presumed_leader(PartitionId(0)).replica == 3
-    assert make_routing("h:1", "h:2", "h:3").presumed_leader(PartitionId(0)).replica == 1
-
-
-def test_known_leaders_survive_a_newer_map_and_hints_with_unknown_ids_are_ignored() -> None:
-    routing = make_routing()
-    assert routing.learn_leaders({PartitionId(1): ReplicaId(2)}) == [1]
-    assert routing.learn_leaders({PartitionId(1): ReplicaId(2)}) == []
-    assert (
-        routing.learn_leaders({PartitionId(1): ReplicaId(9), PartitionId(77): ReplicaId(1)}) == []
-    )
-    assert routing.adopt_map(make_map(epoch=2)) is None
-    assert routing.routes[1].leader == 2
-    routing.avoid_replica(PartitionId(1), ReplicaId(3))
-    assert routing.routes[1].leader == 2
-    routing.avoid_replica(PartitionId(1), ReplicaId(2))
-    assert routing.presumed_leader(PartitionId(1)).replica == 3
+# --- merged scans, without a network
 
 
 @pytest.mark.parametrize(

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from kvstore import Client, Put
-from kvstore.client.dispatch import lane
 from kvstore.client.sync import blocking_calls, direct
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
+from kvstore.client.transport import node_health
 from kvstore.errors import ClientClosed, KVStoreError, OutcomeUnknown
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.blocking import BlockingConnection
@@ -143,7 +143,7 @@ def test_the_event_loop_does_not_wait_again_for_a_leader_that_left_a_thread_wait
     def silent(_ask: SendCall) -> bytes:
         raise TimeoutError("no answer")
 
-    monkeypatch.setattr(lane, "SLOW_S", 3600.0)
+    monkeypatch.setattr(node_health, "SLOW_S", 3600.0)
     hung = background.cluster.leader_of(b"key")
     hung.always, wire.faults = hang, iter([silent])
     background.cluster.lead_all(hung.replica % 3 + 1)

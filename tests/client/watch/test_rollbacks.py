@@ -14,6 +14,7 @@ import pytest
 
 from kvstore import AsyncClient, ClusterReplaced, HistoryGone, InvalidArgument, Stale
 from kvstore.client.dispatch import routing
+from kvstore.client.transport.node_health import NodeHealth
 from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot
 from kvstore.cluster.errors import WATCHES_DISABLED
@@ -231,7 +232,7 @@ def test_one_foreign_node_does_not_replace_a_cluster() -> None:
     foreign = cluster.map_message()
     for node in cluster.nodes.values():
         node._port_reservation.close()
-    known = routing.Routing(Random(1), lambda: now_s, lambda _address: False)
+    known = routing.Routing(Random(1), lambda: now_s, NodeHealth(float, lambda _address: False))
     for message in (own, foreign, own, foreign):
         known.adopt_map(message)
         known.require_own_cluster()

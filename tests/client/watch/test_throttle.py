@@ -108,7 +108,7 @@ async def test_a_failed_poll_pauses_without_asking_for_the_map_until_a_new_watch
     leader.on_events = fail
     await kv.get(key)
     with monkeypatch.context() as patch:
-        patch.setattr(dispatcher_of(kv).refresher, "request", lambda **how: refreshes.append(how))
+        patch.setattr(dispatcher_of(kv).refresher, "request", lambda *how: refreshes.append(how))
         changes = await kv.watch(key).__aenter__()
         await until(lambda: "the node fails" in kv._core.shared(ClientFeeds).feed().problem)
         await asyncio.sleep(0.05)

@@ -201,7 +201,7 @@ def test_a_client_that_asked_for_leaders_before_the_election_soon_asks_again(ove
 
     async def ask():
         dispatcher = program.kv._core.dispatcher
-        await dispatcher.refresher.request(*dispatcher.delays.overloaded())
+        await dispatcher.refresher.request(*dispatcher.health.overloaded())
 
     program.run(ask())
     assert overload.stage.result(reading) == b"old"

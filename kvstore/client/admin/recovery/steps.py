@@ -103,7 +103,7 @@ class ClusterRecovery:
             await core.begin(min(core.timeout_s, _MAP_S_MAX))
         if core.dispatcher is None:
             raise Unavailable("the client has no connections")
-        self.calls = RecoveryCalls(core.dispatcher.connections, core.timeout_s)
+        self.calls = RecoveryCalls(core.dispatcher.cluster.connections, core.timeout_s)
         self._search = SurvivorSearch(self.calls, core.endpoints, self._lost)
         return await self._search.survey(deadline_s)
 

@@ -77,7 +77,7 @@ class LargeCommit(TwoPhaseCommit):
         }
         if parts[primary].ordered_writes:
             rest, ordered = _without_ordered_writes(parts[primary])
-            if fits_log_entries(named | {primary: ordered}, dispatcher.routing.limits):
+            if fits_log_entries(named | {primary: ordered}, dispatcher.cluster.limits):
                 named[primary], parts = ordered, {**parts, primary: rest}
                 if not (rest.keys or rest.comparisons or rest.ranges):
                     del parts[primary]
@@ -133,7 +133,7 @@ class LargeCommit(TwoPhaseCommit):
                 "not get its turn before the timeout; nothing was applied"
             ) from None
         try:
-            dispatcher._check_open()
+            dispatcher.check_open()
             deadline_s = self._deadline.of_request(dispatcher.loop)
             await dispatcher.query(TxnStatusReads, self._primary, self._id, deadline_s)
         except BaseException:
@@ -142,7 +142,7 @@ class LargeCommit(TwoPhaseCommit):
 
     async def split(self) -> None:
         """Splits the transaction into pieces. Raises InvalidArgument if one key has too much."""
-        bytes_max = operation_bytes_max(self._dispatcher.routing.limits) - _STEP_FRAMING_BYTES
+        bytes_max = operation_bytes_max(self._dispatcher.cluster.limits) - _STEP_FRAMING_BYTES
         bytes_max -= len(self._parts[self._primary].key)
         for partition, part in self._whole_parts.items():
             room = bytes_max - len(self._parts[partition].key)

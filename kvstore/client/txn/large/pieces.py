@@ -80,14 +80,14 @@ async def is_large(
     try:
         has_ranges = any(part.ranges for part in parts.values())
         if has_ranges or size.keys > _TINY_KEYS or size.bytes > _TINY_BYTES:
-            check_limits(parts, dispatcher.routing.limits, prefix_bytes)
+            check_limits(parts, dispatcher.cluster.limits, prefix_bytes)
     except InvalidArgument as refusal:
         if is_interrupt(refusal):
             raise
-        if dispatcher.routing.map.level < LARGE_TRANSACTIONS:
+        if dispatcher.cluster.level < LARGE_TRANSACTIONS:
             await dispatcher.refresh(deadline_s)  # the upgrade may have finished since the last map
-        if dispatcher.routing.map.level < LARGE_TRANSACTIONS:
-            advice = f"or {upgrade_advice(dispatcher.routing.map)}: larger ones need release 0.4.0"
+        if dispatcher.cluster.level < LARGE_TRANSACTIONS:
+            advice = f"or {upgrade_advice(dispatcher.cluster.map)}: larger ones need release 0.4.0"
             raise InvalidArgument(f"{refusal}, {advice}") from None
         if size.writes:  # a transaction that only reads sends no pieces
             _check_large_limits(size)
@@ -99,7 +99,7 @@ async def is_large(
         _check_large_limits(size)
     except InvalidArgument:
         return False  # it has hundreds of parts, and each fits into an entry
-    return dispatcher.routing.map.level >= LARGE_TRANSACTIONS
+    return dispatcher.cluster.level >= LARGE_TRANSACTIONS
 
 
 def needs_reservations(dispatcher: Dispatcher, parts: TxnParts, size: TxnSize) -> bool:
@@ -111,7 +111,7 @@ def needs_reservations(dispatcher: Dispatcher, parts: TxnParts, size: TxnSize) -
     return (
         size.writes >= _STARVING_WRITES_MIN
         and len(parts) > 1
-        and dispatcher.routing.map.level >= SLOW_LINKS
+        and dispatcher.cluster.level >= SLOW_LINKS
         and size.weight <= _PIECES_AT_ONCE * PIECE_KEYS
         and all(size_of([part]).bytes <= _PIECE_BYTES // 2 for part in parts.values())
     )

@@ -41,7 +41,7 @@ async def confirm_in_snapshot(
     dispatcher = (await core.begin(None))[0]
     loop = dispatcher.loop
     timeout_s = max(0.001, deadline.of_request(loop) - loop.time())
-    can_commit = fits_log_entries(parts, dispatcher.routing.limits)
+    can_commit = fits_log_entries(parts, dispatcher.cluster.limits)
     try:
         if can_commit:
             views = await take_snapshot(core, min(timeout_s / 2, _WAIT_S_MAX))

@@ -56,11 +56,11 @@ class GrpcCaller:
     async def call(self, name: str, **fields: Any) -> Any:
         """Makes the call `name`, and notes its receipts. Raises KVStoreError."""
         dispatcher, deadline_s = await self._client._core.begin(None)
-        address = self._random.choice([each.address for each in dispatcher.routing.nodes.values()])
+        address = self._random.choice([each.address for each in dispatcher.cluster.nodes.values()])
         request, response_type = getattr(pb, f"{name}Request"), getattr(pb, f"{name}Response")
         timeout_s = max(0.001, deadline_s - dispatcher.loop.time())
         try:
-            response = await dispatcher.connections.to(address).call(
+            response = await dispatcher.cluster.connections.to(address).call(
                 Method(request, response_type), request(**fields), timeout_s
             )
         except CallFailed as failure:
