@@ -30,6 +30,7 @@ BENCHMARKS: Final = {
     "redis": ("redis.run", "job queues and single commands on the Redis gateway"),
     "redis-collections": ("redis_collections", "Redis collections with a million members"),
     "redis-import": ("redis.importing", "an import from Redis, compared with one from a file"),
+    "redis-invalidation": ("redis.invalidation", "how soon a Redis client's cache is invalidated"),
     "redis-large": ("redis.large", "Redis commands of 100,000 keys, and the garbage of hashes"),
     "redis-pipelines": ("redis.pipelines", "the Redis gateway's CPU time beside another release"),
     "scale-out": ("scale_out.run", "3 to 9 nodes with equal shares of a core, beside etcd"),

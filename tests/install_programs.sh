@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, HAProxy,
-# Redis, BullMQ, gRPC for Node.js and Go, a Node.js proxy, a browser, curl, ccache, mkfs for power
-# cuts, Spin, and the programs that build hosts from network namespaces.
+# Redis, BullMQ, node-redis, gRPC for Node.js and Go, a Node.js proxy, a browser, curl, ccache, mkfs
+# for power cuts, Spin, and the programs that build hosts from network namespaces.
 #
 # Helm and SeaweedFS come from conda-forge, through micromamba, and Node.js packages from npm. They
 # go into build/programs and build/node. The others take root on a Debian. Where that is not possible
@@ -27,14 +27,14 @@ from_conda_forge weed seaweedfs
 
 node=${programs%/*}/node
 if ! command -v npm >/dev/null; then
-    echo "SKIPPED: tests that need BullMQ, grpc-js or http-proxy: there is no npm to install it"
+    echo "SKIPPED: tests that need BullMQ, node-redis, grpc-js or http-proxy: there is no npm to install it"
 elif [ ! -d "$node/node_modules/bullmq" ] || [ ! -d "$node/node_modules/@grpc/grpc-js" ] ||
-    [ ! -d "$node/node_modules/compression" ]; then
-    echo "-- installing BullMQ, grpc-js and http-proxy"
+    [ ! -d "$node/node_modules/compression" ] || [ ! -d "$node/node_modules/@redis/client" ]; then
+    echo "-- installing BullMQ, node-redis, grpc-js and http-proxy"
     said=$(timeout 300 npm install --prefix "$node" --no-save --ignore-scripts --no-audit \
         bullmq@6.9.0 ioredis@6.2.0 @grpc/grpc-js@1.14.7 @grpc/proto-loader@0.8.1 \
-        compression@1.8.2 http-proxy@1.18.1 2>&1 </dev/null) ||
-        echo "SKIPPED: tests that need BullMQ, grpc-js or http-proxy: could not be installed: $(tail -n 1 <<<"$said")"
+        compression@1.8.2 http-proxy@1.18.1 @redis/client@6.4.0 2>&1 </dev/null) ||
+        echo "SKIPPED: tests that need BullMQ, node-redis, grpc-js or http-proxy: could not be installed: $(tail -n 1 <<<"$said")"
 fi
 
 missing=()

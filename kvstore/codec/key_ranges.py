@@ -100,6 +100,11 @@ class KeyRangeSet:
         """Returns whether the set has a key that starts with `prefix`."""
         return self.has(prefix) or any(start.startswith(prefix) for start in self._starts)
 
+    def parts_of(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+        """Returns the ranges of the set's keys with start ≤ key < end."""
+        parts = [(max(start, first), min(end, last or end)) for first, last in self._ranges]
+        return [each for each in parts if each[0] < each[1]]
+
     def _has_between(self, least: bytes, greatest: bytes) -> bool:
         """Returns whether the set covers least ≤ key ≤ greatest."""
         index = bisect_right(self._starts, least) - 1

@@ -37,7 +37,8 @@ KEYS *; SCAN 0; SORT l1 BY nosort GET ../1/k1; SRANDMEMBER s1; SPOP s1; HRANDFIE
 ZRANDMEMBER z1; COMMAND GETKEYS GET k1; COMMAND INFO GET; COMMAND DOCS GET; CONFIG GET *
 CONFIG SET slowlog-log-slower-than 0; INFO all; SLOWLOG GET -1; WAIT 0 0; PUBSUB NUMSUB news
 SUBSCRIBE __keyevent@1__:set; PSUBSCRIBE *; SSUBSCRIBE __keyevent@1__:set; AUTH {token}; HELLO 2
-CLIENT KILL ID {shop}; CLIENT UNBLOCK {shop}
+CLIENT KILL ID {shop}; CLIENT UNBLOCK {shop}; CLIENT TRACKING ON REDIRECT {shop}; CLIENT CACHING yes
+CLIENT TRACKING ON BCAST
 CLIENT LIST ID {shop}; CLIENT LIST; CLIENT NO-EVICT on; CLIENT REPLY ON; CLIENT SETNAME chat
 EVAL {script} 0; EVAL_RO {script} 0; EVAL {script} 0 1; SCRIPT LOAD {script}; SCRIPT EXISTS {sha}
 EVALSHA {sha} 0; EVALSHA_RO {sha} 0; EVALSHA {sha} 0 1
@@ -100,6 +101,7 @@ async def test_tenants_are_isolated(
         """Sends `request` in both databases. Returns whether it has worked in the own one."""
         for database in (1, 10):
             before = ["MULTI", "GET k1"] if name in ("EXEC", "DISCARD") else []
+            before += ["CLIENT TRACKING ON OPTIN"] * (name == "CLIENT CACHING")
             peer = await log_in("chat", database, *before)
             learned.append(await peer("", *request))
             peer.close()

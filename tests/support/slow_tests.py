@@ -34,6 +34,7 @@ NEED_LARGE_PACKAGES = frozenset(
         "http/test_users.py",
         "process/test_traces.py",
         "redis/libraries/test_busy_celery.py",
+        "redis/libraries/test_client_caches.py",
         "redis/libraries/test_django_and_celery.py",
         "redis/libraries/test_idle_workers.py",
         "redis/libraries/test_job_costs.py",

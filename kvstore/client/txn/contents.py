@@ -103,6 +103,8 @@ class TxnContents:
         """A key of the partition that should decide, and that part's `ordered_writes`."""
         self._two_phase: TwoPhaseCommit | None = None
         """The last two-phase commit of the transaction, if any."""
+        self._applied: tuple[list[bytes], bytes] | None = None
+        """After a commit in one partition, the written keys and their encoded results."""
         self.needs_ticket = client._needs_tickets
         """False once this attempt or an earlier one has a ticket (dispatch/tickets.py)."""
         self.thread = NO_THREAD

@@ -37,6 +37,7 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.levels import LEVEL
 from kvstore.codec.change import decode_change_result
 from kvstore.codec.command import OperationKind
+from kvstore.codec.results import Results, decode_results
 from kvstore.codec.transaction import (
     Branch,
     decode_branch_result,
@@ -334,6 +335,15 @@ class TxnState(TxnContents):
         if result.branch is Branch.FAILED:
             key = self._strip_prefix(part.key_at(result.position))
             raise rejection_error(f"key {key!r}", decode_change_result(result.body))
+        self._applied = part.keys, result.body
+
+    def marks(self) -> str | dict[bytes, int]:
+        """Implements `AsyncTransaction._marks`."""
+        if self._applied is None:
+            return "" if self._two_phase is None else self._two_phase.public_name
+        keys, results = self._applied[0], decode_results(self._applied[1])
+        revisions = results.revisions if isinstance(results, Results) else ()
+        return dict(zip(keys, revisions, strict=False))
 
 
 def _states_of(responses: list[Receipt]) -> set[tuple[int, int]]:

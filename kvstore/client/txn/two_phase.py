@@ -44,6 +44,7 @@ from kvstore.codec.steps import (
     encode_forget,
     encode_prepare,
     encode_resolve,
+    public_txn_name,
 )
 from kvstore.errors import (
     DeadlineExceeded,
@@ -118,6 +119,11 @@ class TwoPhaseCommit:
         """
         self.intents_released: Future[None] = dispatcher.loop.create_future()
         """Completes when all intents are resolved, or left for the nodes to resolve."""
+
+    @property
+    def public_name(self) -> str:
+        """The transaction's id as watches report it."""
+        return public_txn_name(self._id).hex()
 
     async def commit(
         self, *, in_order: bool = False, receipts: list[Receipt] | None = None

@@ -32,6 +32,8 @@ from kvstore.errors import DeadlineExceeded, HistoryGone, InvalidArgument
 
 HISTORY_RETRY_S: Final = 0.01
 """The delay before retrying a partition that has only just begun to keep a history."""
+CATCH_UP_S: Final = 0.05
+"""The first pause between two checks of whether a watch has caught up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +105,21 @@ class WatchRun:
         """Whether the watch has yet to start, from a cursor that needs no initial scan."""
         since = self._since
         return not self._has_begun.done() and bool(since.revisions) and since.covered is None
+
+    async def catch_up(self) -> None:
+        """Implements `AsyncWatch._catch_up`. Only a majority can tell how far that is, because a
+        node that is cut off goes on answering polls for a while."""
+        dispatcher, deadline_s = await self._core.begin(self._options.timeout_s)
+        feeds = feeds_of(self._core, dispatcher)
+        wanted = await feeds.current_revisions(self.position.revisions, deadline_s)
+        pause_s = CATCH_UP_S
+        while any(at < wanted[each] for each, at in self.position.revisions.items()):
+            if self.loop.time() >= deadline_s:
+                raise DeadlineExceeded("the watch has not caught up before its timeout")
+            if self._subscription is not None and not self.inbox:
+                self._subscription.request_progress()
+            await asyncio.sleep(min(pause_s, deadline_s - self.loop.time()))
+            pause_s *= 2
 
     def close(self) -> None:
         """Stops the watch. Idempotent."""

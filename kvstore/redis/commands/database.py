@@ -143,13 +143,16 @@ async def _dbsize(txn: RedisTransaction, _arguments: list[bytes]) -> Reply:
 async def _flush(txn: RedisTransaction, databases: range, arguments: list[bytes]) -> Reply:
     if b" ".join(arguments).upper() not in (b"", b"SYNC", b"ASYNC") or b"" in arguments:
         raise syntax_error()
+    reply: Reply = OK
     if txn.may_block:  # outside MULTI and scripts, the flush need not be a transaction
-        return await _flush_in_steps(txn.store, databases)
-    for database in databases:
-        view = txn.in_database(database)
-        for name in await _matching_keys(view, b"*"):
-            view.delete(name)
-    return OK
+        reply = await _flush_in_steps(txn.store, databases)
+    else:
+        for view in map(txn.in_database, databases):
+            for name in await _matching_keys(view, b"*"):
+                view.delete(name)
+    if txn.store.observer is not None:
+        txn.store.observer.announce_flush(txn.buffer.tracked)
+    return reply
 
 
 async def _flush_in_steps(store: UserStore, databases: range) -> Reply:

@@ -13,7 +13,9 @@ group: Final = CommandGroup[RedisTransaction]("help")
 
 _SUBCOMMANDS: Final = {
     "CLIENT": {
+        "CACHING YES|NO": "Tracks the next command in OPTIN mode, or skips it in OPTOUT mode.",
         "GETNAME": "Returns this connection's name.",
+        "GETREDIR": "Returns the id of the connection that gets the invalidations.",
         "ID": "Returns this connection's id.",
         "INFO": "Describes this connection.",
         "KILL <address> | <filter> <value> ...": "Closes connections by ID, ADDR, LADDR or TYPE.",
@@ -21,6 +23,8 @@ _SUBCOMMANDS: Final = {
         "NO-EVICT ON|OFF": "Has no effect.",
         "REPLY ON|OFF|SKIP": "Turns replies on or off, or skips the next one.",
         "SETNAME <name>": "Names this connection.",
+        "TRACKING ON|OFF [<option> ...]": "Announces changes of the keys that the client caches.",
+        "TRACKINGINFO": "Describes what this connection tracks.",
         "UNBLOCK <id> [TIMEOUT|ERROR]": "Ends the blocking command of another connection.",
     },
     "COMMAND": {

@@ -11,7 +11,6 @@ TOPICS: Final = {
     "modules": "MODULE",
     "functions": "FCALL, FCALL_RO, FUNCTION",
     "RDB and AOF files": "BGREWRITEAOF, BGSAVE, DUMP, LASTSAVE, RESTORE, SAVE",
-    "client-side caching": "CLIENT CACHING, CLIENT GETREDIR, CLIENT TRACKING, CLIENT TRACKINGINFO",
     "Redis ACLs": "ACL",
     "swapping databases": "SWAPDB",
     "controlling the server": "CLIENT PAUSE, CLIENT UNPAUSE, CONFIG REWRITE, SHUTDOWN",

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from kvstore import UNSET, AsyncSnapshot, AsyncTransaction, ConditionFailed, KVStoreError, Outcome
 from kvstore.client import gateway_hooks
 from kvstore.redis.core.layout import MARKER, ValueType, pack_value, unpack_value
+from kvstore.redis.core.observers import ReadObserver, WriteMarks
 from kvstore.redis.core.reads import (
     KEYS_PER_TURN,
     LARGE_BYTES_MIN,
@@ -95,6 +96,10 @@ class TransactionBuffer:
         """The number of guessed keys at the end of the last turn."""
         self.touched: dict[bytes, None] = {}
         """The keys that were read or written since `begin_job`."""
+        self.tracked: ReadObserver | None = None
+        """The request whose commands are running, if client tracking follows it."""
+        self._writers: dict[bytes, ReadObserver] = {}
+        """The keys that only one such request has written."""
         self.written_bytes = 0
         """The memory of the buffered values, including overwritten ones that are not freed yet."""
         self._undo: list[tuple[bytes, BufferedWrite | None]] = []
@@ -199,6 +204,10 @@ class TransactionBuffer:
                 f"the command or transaction writes more keys than the limit of {WRITTEN_KEYS_MAX};"
                 " nothing was applied. Split it into smaller ones"
             )
+        if self.tracked is not None and earlier is None:
+            self._writers[key] = self.tracked
+        elif key in self._writers and self._writers[key] is not self.tracked:
+            del self._writers[key]
         self._undo.append((key, earlier))
         self.touched[key] = None
         self.writes[key] = BufferedWrite(value, ttl_ms)
@@ -273,20 +282,29 @@ class TransactionBuffer:
             await self.reads.confirm(is_atomic=True, in_order=in_order)
             return
         try:
-            if waits_in_doubt is None and self._is_single_put():
-                await self._commit_single_put()
+            write = self._commit_writes(in_order, waits_in_doubt)
+            if (observer := self.store.observer) is None:
+                await write
             else:
-                kv_txn = await self.flush()
-                if waits_in_doubt is not None:
-                    gateway_hooks.wait_in_doubt(kv_txn, waits_in_doubt)
-                await kv_txn.commit(in_order=in_order)
-                self.pages.ahead.note_commit(kv_txn)
+                await observer.announce(write, {key: self._writers.get(key) for key in self.writes})
         except KVStoreError as problem:
             if problem.outcome is Outcome.UNKNOWN:
                 self._tell_sweeper()
             raise
         self._remember_writes()
         self._tell_sweeper()
+
+    async def _commit_writes(
+        self, in_order: bool, waits_in_doubt: Callable[[], bool] | None
+    ) -> WriteMarks:
+        if waits_in_doubt is None and self._is_single_put():
+            return await self._commit_single_put()
+        kv_txn = await self.flush()
+        if waits_in_doubt is not None:
+            gateway_hooks.wait_in_doubt(kv_txn, waits_in_doubt)
+        await kv_txn.commit(in_order=in_order)
+        self.pages.ahead.note_commit(kv_txn)
+        return "" if self.store.observer is None else kv_txn._marks()
 
     def _is_single_put(self) -> bool:
         """Whether the transaction only gives a new value to the one key that it has read."""
@@ -296,13 +314,13 @@ class TransactionBuffer:
         ((key, (value, _ttl_ms)),) = self.writes.items()
         return key in reads.used and value is not None and value is not reads.values[key]
 
-    async def _commit_single_put(self) -> None:
+    async def _commit_single_put(self) -> WriteMarks:
         """Commits the only write as a conditional put, which is cheaper than a transaction."""
         ((key, (value, ttl_ms)),) = self.writes.items()
         seen = self.reads.seen(key)
         revision = 0 if seen is None else UNSET if isinstance(seen, bytes) else seen.mod_revision
         try:
-            await self.store.client.put(
+            new_revision = await self.store.client.put(
                 key,
                 value or b"",
                 ttl=None if ttl_ms is KEEP_TTL else ttl_s(ttl_ms),
@@ -313,6 +331,7 @@ class TransactionBuffer:
             )
         except ConditionFailed:
             raise key_changed_error(key) from None
+        return {key: new_revision}
 
     async def flush(self) -> AsyncTransaction[bytes]:
         """Returns a kvstore transaction with all reads and writes, which is ready to commit."""

@@ -11,6 +11,7 @@ from kvstore import AsyncClient
 from kvstore.client import gateway_hooks
 from kvstore.redis.core.cursors import CursorStore
 from kvstore.redis.core.layout import DATABASES, KeyLayout
+from kvstore.redis.core.observers import WriteObserver
 from kvstore.redis.core.optional_writes import OptionalWrites
 from kvstore.redis.core.recent import RecentValues
 from kvstore.redis.core.replies import LimitExceeded
@@ -67,6 +68,8 @@ class UserStore:
         self.count_lookups: Callable[[int, int], None] = lambda _hits, _misses: None
         self.note_writes: Callable[[Iterable[bytes]], None] = lambda _keys: None
         """Is called with the cluster keys that commands have written."""
+        self.observer: WriteObserver | None = None
+        """Set while one of the user's connections has turned on CLIENT TRACKING."""
         self.script_context: object = None
         """What a script passes instead of a connection to commands such as INFO."""
 

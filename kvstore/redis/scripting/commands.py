@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from kvstore import KVStoreError, Outcome
 from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup, CommandTable
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply
@@ -100,7 +101,12 @@ class ScriptCommands:
     async def _flush(self, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         if [each.upper() for each in arguments] not in ([], [b"SYNC"], [b"ASYNC"]):
             raise RedisError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-        await self.library.flush(txn.store)
+        try:
+            await self.library.flush(txn.store)
+        except KVStoreError as problem:
+            if problem.outcome is Outcome.DEFINITE:
+                raise
+            return RedisError(f"UNKNOWN some scripts may have been removed: {problem}")
         return OK
 
     async def _kill(self, txn: RedisTransaction, _arguments: list[bytes]) -> Reply:

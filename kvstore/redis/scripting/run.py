@@ -56,6 +56,8 @@ class ScriptRun:
         self._savepoint = txn.buffer.savepoint()
         self._messages = len(txn.buffer.messages)
         self._published_bytes = 0
+        self._keys: list[bytes] = []
+        self._read_databases: set[int] = set()
 
     async def execute(
         self, worker: ScriptWorker, keys: list[bytes], arguments: list[bytes]
@@ -67,6 +69,7 @@ class ScriptRun:
         Raises RedisError if the script does not compile, exceeds a limit or is stopped.
         """
         sha1 = decode_text(self._script.sha1)
+        self._keys = keys
         worker.send(self._script.body, keys, arguments)
         while True:
             match await worker.receive():
@@ -97,6 +100,8 @@ class ScriptRun:
             except RedisError as error:
                 return error
         buffer = self._txn.buffer
+        if CommandFlag.READONLY in call.command.flags:
+            self._track_declared_keys()
         reply = await call.run(self._txn)
         if isinstance(reply, LimitExceeded):
             raise reply
@@ -106,6 +111,13 @@ class ScriptRun:
         if buffer.written_bytes + self._published_bytes > limits.WRITTEN_BYTES_MAX:
             raise script_stopped_error(f"it has written {limits.WRITTEN_BYTES_MAX >> 20} MiB")
         return reply
+
+    def _track_declared_keys(self) -> None:
+        """Tracks all of the script's KEYS once it runs any read-only command, as Redis 7.0 does."""
+        txn = self._txn
+        if txn.buffer.tracked is not None and txn.database not in self._read_databases:
+            self._read_databases.add(txn.database)
+            txn.buffer.tracked.note_reads(txn.store.layout.key(txn.database, k) for k in self._keys)
 
     def _refusal_reason(self, call: CommandCall, typed_name: bytes) -> str | None:
         name, flags = call.command.name, call.command.flags

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from operator import attrgetter
 from typing import Final
 
 from kvstore import Unavailable
@@ -27,6 +28,7 @@ from kvstore.redis.server.job import (
 )
 from kvstore.redis.server.limits import SHARED_BYTES_MAX, SHARED_CALLS_MAX
 
+_ARRIVAL: Final = attrgetter("work.arrival")
 _UNSAVED_MAX: Final = 64
 """The most collections that the commands of a job keep open."""
 
@@ -213,11 +215,12 @@ class Attempt:
     async def _run_job(self, job: CommandJob) -> None:
         buffer = self.buffer
         buffer.begin_job(job.touched)
+        buffer.tracked = job.work.tracked
         if job.woken_key is not None:
             await self._serve(job, [job.woken_key])
         elif self._waiters and not job.is_read_only and not job.needs_snapshot:
             # Another gateway may have written them, although no watch has reported that yet.
-            await self._serve(job, sorted(job.keys))
+            await self._serve(job, sorted(job.keys), job.work.arrival)
         savepoint = buffer.savepoint()
         try:
             self.results.append(await self._run_commands(job, savepoint))
@@ -310,8 +313,12 @@ class Attempt:
                 return True
         return False
 
-    async def _serve(self, job: CommandJob, keys: Iterable[bytes]) -> None:
-        """Serves the blocked commands of `keys`, and then those of the keys that they write."""
+    async def _serve(self, job: CommandJob, keys: Iterable[bytes], before: int = 0) -> None:
+        """Serves the blocked commands of `keys`, and then those of the keys that they write.
+
+        With `before`, serves only those that arrived earlier. The order of arrival can differ from
+        the order in which commands have blocked, because attempts fail in any order in an outage.
+        """
         ready = {key: None for key in keys if self._has_waiters(key)}
         while ready:
             key = next(iter(ready))
@@ -319,7 +326,10 @@ class Attempt:
             value = await self.buffer.read(key)
             new_waiters = [each for each in self._new_waiters if key in each.keys]
             unmet: set[tuple[bytes, ...]] = set()
-            for waiter in self._waiters.of(key) + new_waiters:
+            for waiter in sorted(self._waiters.of(key) + new_waiters, key=_ARRIVAL):
+                if 0 < before < waiter.work.arrival:
+                    self.unserved_keys.append(key)
+                    break
                 if (
                     (value is None and not waiter.wakes_on_delete)
                     or waiter.condition in unmet
@@ -355,7 +365,7 @@ class Attempt:
         txn = RedisTransaction(buffer, work.database, work.protocol, may_block=True)
         txn.waited_keys = waiter.keys
         txn.hidden_keys = [key for key in later_keys if key in waiter.keys]
-        savepoint = buffer.savepoint()
+        savepoint, buffer.tracked = buffer.savepoint(), work.tracked
         try:
             reply = await waiter.call.run(txn)
         except CommandBlocked:
@@ -363,6 +373,8 @@ class Attempt:
             del self.served[waiter]
             waiter.settle(None)
             return []
+        finally:
+            buffer.tracked = job.work.tracked
         self.served[waiter] = JobReplies([reply], work.database, txn.stream_ends)
         if buffer.savepoint() != savepoint:
             self._popped.add(waiter)

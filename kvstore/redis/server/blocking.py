@@ -135,7 +135,7 @@ class BlockedCommands:
         return bool(self._keys)
 
     def of(self, key: bytes) -> list[BlockedCommand]:
-        """Returns the commands that wait for the stored `key`, in the order of their arrival."""
+        """Returns the commands that wait for the stored `key`."""
         watched = self._keys.get(key)
         return [] if watched is None else list(watched.waiters)
 

@@ -14,6 +14,7 @@ from kvstore import KVStoreError
 from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.replies import NULL_ARRAY, PushMessage, RedisError, Reply
 from kvstore.redis.server import limits
+from kvstore.redis.server.commands.tracking import begin_request
 from kvstore.redis.server.execution import (
     can_share_transaction,
     run_command,
@@ -213,12 +214,15 @@ class RedisConnection(asyncio.Protocol):
                 if session.queued is None:
                     self._follows_others = len(replies) > 1 or self._has_more_input()
                 await self._send(replies)
+                if session.tracked is not None:
+                    session.end_request()
                 served += 1
                 if not served % _REQUESTS_PER_TURN:
                     await asyncio.sleep(0)
         finally:
             session.is_closing = True
             session.set_user(None)
+            session.end_request()
             session.flush()
             if session.transport.get_write_buffer_size():  # closing waits for the client to read
                 self._loop.call_later(limits.STALL_S_MAX, session.transport.abort)
@@ -281,6 +285,8 @@ class RedisConnection(asyncio.Protocol):
         self._running_since_s = self._loop.time()
         if self._shared.subscribes.by_connection and self._concern_subscribers(calls):
             await self._shared.subscribes.wait()
+        if session.tracker is not None or (session.login and session.login.tracking.table.prefixes):
+            begin_request(session, calls)
         if len(calls) == 1:
             replies = [await self._run_single(request)]
         else:
@@ -309,6 +315,8 @@ class RedisConnection(asyncio.Protocol):
             session.is_closing = True
         elif session.queued is not None:
             session.queued.has_failed = True
+        elif session.tracker is not None:
+            session.tracker.has_exception = False
 
     def _is_pop(self, call: CommandCall) -> bool:
         """Returns whether `call` is a pop that runs at once, or the EXEC of a queued pop."""

@@ -7,6 +7,7 @@ import time
 from kvstore.redis.commands.expiry import parse_ttl_ms
 from kvstore.redis.core.command import CommandCall
 from kvstore.redis.core.layout import ValueType, pack_value, unpack_value
+from kvstore.redis.core.observers import ReadObserver, WriteMarks
 from kvstore.redis.core.replies import OK, Reply, wrong_type
 from kvstore.redis.core.store import UserStore, ttl_s
 
@@ -24,7 +25,9 @@ def is_direct(call: CommandCall, notified: bytes) -> bool:
     return name == "GET" and b"m" not in notified
 
 
-async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
+async def run_direct(
+    store: UserStore, key: bytes, call: CommandCall, tracked: ReadObserver | None
+) -> Reply:
     """Runs a GET or a plain SET as one get or put of the cluster key `key`.
 
     Raises RedisError, or the errors of the kvstore client.
@@ -47,9 +50,16 @@ async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
     stored = pack_value(ValueType.STRING, arguments[1])
     await store.check_size(len(stored))
     try:
-        await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
+        if store.observer is None:
+            await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
+        else:
+            await store.observer.announce(_put(store, key, stored, ttl_ms), {key: tracked})
     finally:  # a put that fails may still have taken effect
         store.sweep_plans[store.layout.database_prefix_of(key)].note_blind_write(key)
     store.recent.put(key, stored, ttl_ms)
     store.note_writes((key,))
     return OK
+
+
+async def _put(store: UserStore, key: bytes, stored: bytes, ttl_ms: int | None) -> WriteMarks:
+    return {key: await store.client.put(key, stored, ttl=ttl_s(ttl_ms))}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
 from functools import partial
 from typing import Final
@@ -34,6 +35,7 @@ _SUBSCRIBING: Final = frozenset(
 )
 _ALLOWED_WHILE_SUBSCRIBED: Final = _SUBSCRIBING | {"PING", "QUIT", "RESET"}
 _UNSHARED_FLAGS: Final = CommandFlag.CONNECTION | CommandFlag.BLOCKING | CommandFlag.ALONE
+_ARRIVALS: Final = itertools.count(1)
 _HALF_CLOSE_S: Final = 0.1
 """For this long, a blocking command still runs for a client that has ended its input."""
 
@@ -45,6 +47,7 @@ def can_share_transaction(session: RedisSession, call: CommandCall) -> bool:
         and session.queued is None
         and session.login is not None
         and not session.subscriptions
+        and not (session.tracker is not None and session.tracker.has_exception)
     )
 
 
@@ -61,6 +64,7 @@ async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list
         session.database,
         session.protocol,
         is_pipeline=True,
+        tracked=session.tracked,
         watching=session.watched,
         is_abandoned=session.has_given_up,
     )
@@ -126,7 +130,7 @@ async def run_command(session: RedisSession, call: CommandCall) -> Reply:
             key = user.store.key(session.database, call.arguments[0])
             was_absent = key in session.watched and not session.watched[key]  # at WATCH
             if not was_absent and (name == "GET" or not user.scheduler.is_busy(key)):
-                return await run_direct(user.store, key, call)
+                return await run_direct(user.store, key, call, session.tracked)
         return await _run_in_transaction(session, call)
     except Exception as problem:
         return error_reply(problem)
@@ -152,6 +156,7 @@ async def _run_in_transaction(session: RedisSession, call: CommandCall) -> Reply
         session.database,
         session.protocol,
         may_block=True,
+        tracked=session.tracked,
         watching=session.watched,
         is_abandoned=session.has_given_up,
     )
@@ -173,7 +178,9 @@ async def _run_blocking(session: RedisSession, work: JobRequest) -> JobResult:
     scheduler, clock = session.user.scheduler, asyncio.get_running_loop().time
     began_s = clock()
     late_s = began_s + _HALF_CLOSE_S
-    work = work._replace(is_abandoned=lambda: session.has_input_ended and clock() > late_s)
+    work = work._replace(
+        is_abandoned=lambda: session.has_input_ended and clock() > late_s, arrival=next(_ARRIVALS)
+    )
     result = await session.run_job(work)
     while isinstance(result, PopInDoubt):
         result = await _wait_for_outcome(session, work, result.outcome, clock() - began_s)

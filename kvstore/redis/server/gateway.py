@@ -14,7 +14,15 @@ from kvstore.redis.core.command import CommandGroup
 from kvstore.redis.core.layout import PREFIX_DEFAULT, KeyLayout
 from kvstore.redis.scripting.commands import ScriptCommands
 from kvstore.redis.scripting.library import RENEW_S
-from kvstore.redis.server.commands import clients, config, information, monitoring, multi, pubsub
+from kvstore.redis.server.commands import (
+    clients,
+    config,
+    information,
+    monitoring,
+    multi,
+    pubsub,
+    tracking,
+)
 from kvstore.redis.server.commands.context import ScriptContext
 from kvstore.redis.server.connection import RedisConnection
 from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
@@ -30,6 +38,7 @@ _GROUPS: Final[tuple[CommandGroup[Any], ...]] = (
     pubsub.group,
     pubsub.inspection_group,
     clients.group,
+    tracking.group,
     information.group,
     config.group,
     monitoring.group,

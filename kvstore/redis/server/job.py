@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.core.observers import ReadObserver
 from kvstore.redis.core.reads import LARGE_BYTES_MIN, LARGE_KEYS_MIN
 from kvstore.redis.core.replies import Reply
 from kvstore.redis.core.store import KEY_BYTES_MAX, UserStore
@@ -45,6 +46,10 @@ class JobRequest(NamedTuple):
     is_multi: bool = False
     watching: dict[bytes, int] | None = None
     """Between WATCH and EXEC, the connection's `watched`, which the commands may update."""
+    tracked: ReadObserver | None = None
+    """The request, if client tracking follows it."""
+    arrival: int = 0
+    """For a blocking command, its place in the order of arrival."""
 
 
 class JobReplies(NamedTuple):

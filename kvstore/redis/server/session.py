@@ -25,6 +25,7 @@ from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.stream_ends import StreamEnds
 from kvstore.redis.server.subscribes_in_progress import SubscribesInProgress
 from kvstore.redis.server.users import GatewayUser, GatewayUsers, login_required
+from kvstore.redis.tracking.table import TrackedRequest, Tracker
 
 _log: Final = structlog.get_logger("kvstore.redis")
 _ERROR_CODE: Final = re.compile("[A-Z_]+")
@@ -73,7 +74,8 @@ class RedisSession:
 
     def __init__(self, shared: GatewayState, transport: asyncio.Transport) -> None:
         shared.statistics.connections += 1
-        self.id = shared.statistics.connections
+        self.id = int(shared.statistics.run_id[:11], 16) + shared.statistics.connections
+        """Differs between gateways, so that REDIRECT cannot reach a stranger on another one."""
         self.shared = shared
         self.transport = transport
         self.address = _address_of(transport, "peername")
@@ -92,6 +94,9 @@ class RedisSession:
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}
         """By stored name, as in `Subscriptions.channels`."""
+        self.tracker: Tracker | None = None
+        self.tracked: TrackedRequest | None = None
+        """The running request, if client tracking follows it."""
         self._scripts: dict[bytes, None] = {}
         """The SHA-1 of each script that the connection holds, least recently used first."""
         self.blocked_s = 0.0
@@ -144,16 +149,37 @@ class RedisSession:
     def set_user(self, user: GatewayUser | None) -> None:
         """Logs the connection in as `user`, or out if that is None, and releases the previous user.
 
-        If the user changes, subscriptions end: they used the old permissions.
+        If the user changes, subscriptions end and cached keys are invalidated: they used the old
+        permissions.
         """
         if self.login is not None:
             if user is not self.login:
                 self.unsubscribe_all()
+                tracker = self.tracker
+                self.stop_tracking()
+                if tracker is not None and user is not None:
+                    self.tracker, tracker.has_missed = tracker, True
+                    user.tracking.add(tracker)
             self.login.store.count_holders(self._scripts, -1)
             self.login.release()
         self.login = user
         if user is not None:
             user.store.count_holders(self._scripts, 1)
+
+    def stop_tracking(self) -> None:
+        """Turns CLIENT TRACKING off."""
+        if self.tracker is not None:
+            self.user.tracking.remove(self.tracker)
+            self.tracker = None
+
+    def end_request(self) -> None:
+        """Tells client tracking that the running request has replied."""
+        if self.tracked is not None:
+            request, self.tracked = self.tracked, None
+            is_elsewhere = request.tracker is not self.tracker or request.tracker.options.redirect
+            if is_elsewhere and not all(request.expected.values()):
+                self.flush()  # before another connection invalidates what the reply holds
+            request.table.end(request)
 
     def hold_script(self, call: CommandCall) -> None:
         """Keeps the script of an EVAL or EVALSHA from expiring while the connection is open.
@@ -215,7 +241,7 @@ class RedisSession:
             self.transport.write(output)
 
     def push(self, message: PushMessage) -> None:
-        """Sends a pub/sub message, or closes the connection if too much output is still unread."""
+        """Sends a message or an invalidation, or closes the connection if too much is unread."""
         if self.transport.is_closing():
             return
         if self.transport.get_write_buffer_size() > SUBSCRIBER_BYTES_MAX:

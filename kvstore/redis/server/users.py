@@ -27,6 +27,8 @@ from kvstore.redis.server.limits import TOKENS_MAX
 from kvstore.redis.server.scheduler import JobScheduler
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.subscriptions import Subscriptions
+from kvstore.redis.tracking.changes import UserTracking
+from kvstore.redis.tracking.table import TableBudget
 
 ClientFactory = Callable[[str | None], AsyncClient]
 """Returns a new client that sends the token, if one is given."""
@@ -62,6 +64,7 @@ class GatewayUser:
         timeout_s: float,
         statistics: GatewayStatistics,
         notifications: NotificationSetting,
+        budget: TableBudget,
     ) -> None:
         self.store = store
         store.count_lookups = statistics.count_lookups
@@ -75,6 +78,7 @@ class GatewayUser:
         """The totals at the last CONFIG RESETSTAT, which INFO subtracts. Metrics never go back."""
         self.scheduler = JobScheduler(store, timeout_s, statistics)
         self.subscriptions = Subscriptions(store.client, store.layout, notifications)
+        self.tracking = UserTracking(store, budget, timeout_s)
         self.connections = 0
         self.idle_since_s = 0.0
         self._sweeper = asyncio.create_task(sweep_forever(store))
@@ -95,6 +99,7 @@ class GatewayUser:
         await self.scheduler.aclose()
         await self.store.optional_writes.aclose()
         await self.subscriptions.aclose()
+        await self.tracking.aclose()
 
 
 class GatewayUsers:
@@ -119,6 +124,7 @@ class GatewayUsers:
         self._users: dict[str | None, GatewayUser] = {}
         self._refuses_anonymous_until_s = 0.0
         self._sweep_plans = defaultdict[bytes, DatabasePlan](DatabasePlan)
+        self._budget = TableBudget()
 
     def __iter__(self) -> Iterator[GatewayUser]:
         return iter(self._users.values())
@@ -240,7 +246,7 @@ class GatewayUsers:
         )
         notifications = NotificationSetting(store, is_anonymous=client is self._anonymous_client)
         await notifications.load()
-        user = GatewayUser(store, self._timeout_s, self._statistics, notifications)
+        user = GatewayUser(store, self._timeout_s, self._statistics, notifications, self._budget)
         store.script_context = self.make_script_context(user)
         return user
 

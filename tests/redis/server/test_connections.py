@@ -24,9 +24,9 @@ async def test_hello_switches_the_protocol_and_names_the_client(peer: Peer) -> N
 
 
 async def test_an_unknown_or_unsupported_command_gets_a_specific_error(peer: Peer) -> None:
-    assert await peer.pipeline("FCALL f 0", "CLIENT TRACKING on", "FOO a", "CLIENT FOO") == [
+    assert await peer.pipeline("FCALL f 0", "CLIENT PAUSE 1", "FOO a", "CLIENT FOO") == [
         "-ERR unknown command 'FCALL': kvstore does not support functions",
-        "-ERR unknown command 'CLIENT TRACKING': kvstore does not support client-side caching",
+        "-ERR unknown command 'CLIENT PAUSE': kvstore does not support controlling the server",
         "-ERR unknown command 'FOO', with args beginning with: 'a' ",
         "-ERR unknown subcommand 'FOO'. Try CLIENT HELP.",
     ]

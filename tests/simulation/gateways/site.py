@@ -40,7 +40,7 @@ class Connection(Peer):
     def write(self, data):
         super().write(data)
         while not self.replies.empty():
-            self.arrivals.append((self._cluster.now_s, _as_text(self.replies.get_nowait())))
+            self.arrivals.append((self._cluster.now_s, as_text(self.replies.get_nowait())))
         self._has_news.set()
 
     def messages(self):
@@ -48,9 +48,9 @@ class Connection(Peer):
         return [tuple(message[-2:]) for _at_s, message in self.arrivals[1:]]
 
 
-def _as_text(reply):
+def as_text(reply):
     if isinstance(reply, list):
-        return [_as_text(each) for each in reply]
+        return [as_text(each) for each in reply]
     return reply.decode().replace(_PADDING, LARGE) if isinstance(reply, bytes) else reply
 
 

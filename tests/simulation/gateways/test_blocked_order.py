@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from tests.simulation.gateways import faults
 from tests.simulation.gateways.site import Gateway, a_stage_for_gateways
 
 JOBS = 8
@@ -46,3 +47,22 @@ def test_the_nth_worker_gets_the_nth_job(seed):
             producing = source.program.start(produce(source.connect(), pushes))
             assert gateway.program.run(work(workers, pops)) == list(range(JOBS)), pops
             stage.result(producing)
+
+
+@pytest.mark.parametrize(
+    ("pop", "outage_s"), [("BLMOVE queue taken{0} LEFT RIGHT 0", 15), ("BLPOP other{0} queue 0", 7)]
+)
+def test_an_outage_keeps_the_order_of_the_workers(pop, outage_s):
+    """The workers name different keys, so their attempts do not fail in their order."""
+    with a_stage_for_gateways(partitions=2) as stage:
+        gateway, other, pops = Gateway(stage), Gateway(stage), []
+        workers = [gateway.connect() for _ in range(5)]
+        for _ in faults.lost_requests(stage, gateway, None):
+            for number, worker in enumerate(workers):
+                pops.append(gateway.program.start(worker.ask(pop.format(number))))
+                stage.wait(1)
+            other.ask("RPUSH queue 0 1")
+            stage.wait(outage_s - len(workers))
+        stage.wait(12)
+        gateway.ask("RPUSH queue 2 3 4")
+        assert [stage.result(each)[-1] for each in pops] == list("01234")

@@ -110,6 +110,14 @@ def test_a_write_that_got_unknown_may_take_effect_after_the_next_command(stage):
     assert gateway.ask("GET key") == "late"
 
 
+@pytest.mark.parametrize("flush", ["FLUSHDB", "FLUSHALL", "SCRIPT FLUSH"])
+def test_a_flush_whose_deletes_may_still_arrive_replies_unknown(stage, flush):
+    gateway = Gateway(stage, timeout_s=1)
+    gateway.program.run(gateway.program.kv.put_many({"redis/0/key": "", "redis/scripts/0a": ""}))
+    flushing = start_until(gateway, has_step(OperationKind.DELETE), flush)
+    assert stage.result(flushing).startswith("-UNKNOWN")
+
+
 def test_a_ttl_stands_still_without_a_leader_and_then_runs_out(stage):
     gateway = Gateway(stage, timeout_s=20)
     gateway.ask("SET key value EX 4")

@@ -158,7 +158,7 @@ async def _no_evict(_session: RedisSession, arguments: list[bytes]) -> Reply:
 
 def _describe(session: RedisSession) -> bytes:
     now_s, queued = time.monotonic(), session.queued
-    flags = {"P": session.subscriptions, "x": queued, "b": session.waiter}
+    flags = {"P": session.subscriptions, "x": queued, "b": session.waiter, "t": session.tracker}
     fields = {
         "id": session.id,
         "addr": session.address,

@@ -20,6 +20,7 @@ group: Final = CommandGroup[RedisSession]("server", CommandFlag.CONNECTION | Com
 _NOTIFY: Final = b"notify-keyspace-events"
 _SLOW_THRESHOLD: Final = b"slowlog-log-slower-than"
 _SLOW_LENGTH: Final = b"slowlog-max-len"
+_TRACKED_KEYS: Final = b"tracking-table-max-keys"
 _FIXED_SETTINGS: Final = {
     b"appendfsync": b"always",
     b"appendonly": b"yes",
@@ -63,6 +64,7 @@ async def _config_get(session: RedisSession, patterns: list[bytes]) -> Reply:
         _NOTIFY: user.notifications.text(session.database),
         _SLOW_THRESHOLD: b"%d" % user.slow_log.threshold_us,
         _SLOW_LENGTH: b"%d" % (user.slow_log.entries.maxlen or 0),
+        _TRACKED_KEYS: b"%d" % user.tracking.table.keys_max,
     }
     return {name: value for name, value in settings.items() if any(m(name) for m in matchers)}
 
@@ -71,8 +73,9 @@ async def _config_get(session: RedisSession, patterns: list[bytes]) -> Reply:
     "CONFIG SET",
     -4,
     keys=NO_KEYS,
-    difference="Changes `notify-keyspace-events` for all gateways, and the two settings of the "
-    "slow log. Accepts and ignores the limits of encodings, such as `hash-max-listpack-entries`, "
+    difference="Changes `notify-keyspace-events` for all gateways. Changes the two settings of the "
+    "slow log and `tracking-table-max-keys` for this gateway and token. Accepts and ignores the "
+    "limits of encodings, such as `hash-max-listpack-entries`, "
     "`busy-reply-threshold`, and values that a setting already has.",
 )
 async def _config_set(session: RedisSession, arguments: list[bytes]) -> Reply:
@@ -84,8 +87,10 @@ async def _config_set(session: RedisSession, arguments: list[bytes]) -> Reply:
         if name == _NOTIFY:
             if (flags := parse_flags(value)) is None:
                 raise _refusal(given, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
-        elif name in _IGNORED_SETTINGS or name in (_SLOW_THRESHOLD, _SLOW_LENGTH):
-            numbers[name] = parse_count(value) if name == _SLOW_LENGTH else parse_int(value)
+        elif name in (_SLOW_LENGTH, _TRACKED_KEYS):
+            numbers[name] = parse_count(value)
+        elif name in _IGNORED_SETTINGS or name == _SLOW_THRESHOLD:
+            numbers[name] = parse_int(value)
         elif _FIXED_SETTINGS.get(name) != value:
             raise _refusal(given, "kvstore does not support changing this setting")
     if flags is not None:
@@ -93,6 +98,8 @@ async def _config_set(session: RedisSession, arguments: list[bytes]) -> Reply:
     user.slow_log.threshold_us = numbers.pop(_SLOW_THRESHOLD, user.slow_log.threshold_us)
     if _SLOW_LENGTH in numbers:
         user.slow_log.resize(numbers.pop(_SLOW_LENGTH))
+    user.tracking.table.keys_max = numbers.pop(_TRACKED_KEYS, user.tracking.table.keys_max)
+    user.tracking.table.make_room()
     user.ignored_settings.update({name: b"%d" % n for name, n in numbers.items()})
     return OK
 

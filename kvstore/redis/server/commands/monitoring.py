@@ -54,6 +54,7 @@ def _clients(context: UserContext) -> _Fields:
         "connected_clients": len(shared.sessions),
         "maxclients": shared.connections_max,
         "blocked_clients": shared.blocked_connections,
+        "tracking_clients": len(context.user.tracking.table.trackers),
     }
 
 
@@ -79,7 +80,7 @@ def _totals(context: UserContext) -> tuple[GatewayStatistics, GatewayStatistics]
 
 def _stats(context: UserContext) -> _Fields:
     now, then = _totals(context)
-    subscriptions = context.user.subscriptions
+    subscriptions, tracked = context.user.subscriptions, context.user.tracking.table
     return {
         "total_connections_received": now.connections - then.connections,
         "total_commands_processed": now.calls.total() - then.calls.total(),
@@ -94,6 +95,9 @@ def _stats(context: UserContext) -> _Fields:
         "pubsub_channels": len(subscriptions.channel_names(is_shard=False)),
         "pubsub_patterns": len(subscriptions.patterns),
         "pubsubshard_channels": len(subscriptions.channel_names(is_shard=True)),
+        "tracking_total_keys": len(tracked.readers),
+        "tracking_total_items": sum(len(each.keys) for each in tracked.trackers),
+        "tracking_total_prefixes": len(tracked.prefixes),
         "total_error_replies": now.errors.total() - then.errors.total(),
     }
 

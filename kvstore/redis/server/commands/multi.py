@@ -55,6 +55,7 @@ async def _exec(session: RedisSession, _arguments: list[bytes]) -> Reply:
         watched=watched,
         is_abandoned=session.has_given_up,
         is_multi=True,
+        tracked=session.tracked,
     )
     result = await session.run_job(work)
     if isinstance(result, WatchedKeyChanged):
@@ -75,7 +76,8 @@ async def _exec(session: RedisSession, _arguments: list[bytes]) -> Reply:
     -2,
     keys=ALL_KEYS,
     difference="Does not notice an absent key that is created and deleted again before EXEC, "
-    "unless the connection reads or writes the key while it exists.",
+    "unless the connection reads or writes the key while it exists. Listing it with KEYS, SCAN or "
+    "RANDOMKEY does not count.",
 )
 async def _watch(session: RedisSession, names: list[bytes]) -> Reply:
     if session.queued is not None:

@@ -1,0 +1,85 @@
+"""The table of client tracking: the order of invalidations, and its bound."""
+
+from __future__ import annotations
+
+import tracemalloc
+
+from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.tracking.options import TrackingOptions
+from kvstore.redis.tracking.table import (
+    BYSTANDER,
+    ENTRY_BYTES,
+    TableBudget,
+    TrackedRequest,
+    Tracker,
+    TrackingTable,
+)
+
+LAYOUT = KeyLayout()
+KEY = LAYOUT.key(0, b"key")
+
+
+def a_tracker(table, on_names, prefixes=()):
+    options = TrackingOptions(prefixes=list(prefixes))
+    tracker = Tracker(options, lambda _tracker, names: on_names(names) or True)
+    table.add(tracker)
+    return tracker
+
+
+def begin(table, tracker, *keys):
+    request = TrackedRequest(table, tracker, dict.fromkeys(keys, True), dict.fromkeys(keys))
+    table.begin(request)
+    return request
+
+
+def test_a_key_that_changes_while_it_is_read_is_invalidated_after_the_reply():
+    table, sent = TrackingTable(LAYOUT, TableBudget()), []
+    request = begin(table, a_tracker(table, sent.append), KEY)
+    table.invalidate({KEY: None})
+    assert sent == []
+    table.end(request)
+    assert (sent, table.readers) == ([[b"key"]], {})
+
+
+def test_a_broadcast_is_repeated_after_any_reply_that_it_has_overtaken():
+    table, sent = TrackingTable(LAYOUT, TableBudget()), []
+    a_tracker(table, sent.append, [b"k"])
+    table.end(begin(table, BYSTANDER, KEY))
+    assert sent == []
+    request = begin(table, BYSTANDER, KEY)
+    table.invalidate({KEY: None})
+    table.end(request)
+    assert sent == [[b"key"]]
+
+
+def test_a_write_that_commits_after_its_reply_invalidates_at_once():
+    table, sent = TrackingTable(LAYOUT, TableBudget()), []
+    tracker = a_tracker(table, sent.append)
+    table.end(begin(table, tracker, KEY))
+    table.end(write := begin(table, tracker))
+    table.invalidate({KEY: write})
+    assert sent == [[b"key"]]
+
+
+def test_a_full_table_invalidates_the_oldest_keys_of_the_user_who_has_most():
+    bytes_max, count, evicted, spared = 1 << 20, 6000, [0], []
+    budget = TableBudget(bytes_max)
+    modest, greedy = TrackingTable(LAYOUT, budget), TrackingTable(LAYOUT, budget)
+    modest.end(begin(modest, a_tracker(modest, spared.append), KEY))
+
+    def expect_the_oldest(names):
+        assert names == [b"%d" % evicted[0]]
+        evicted[0] += 1
+
+    tracker = a_tracker(greedy, expect_the_oldest)
+    tracemalloc.start()
+    try:
+        for number in range(count):
+            greedy.end(begin(greedy, tracker, LAYOUT.key(0, b"%d" % number)))
+        used_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert bytes_max / 2 < used_bytes <= bytes_max
+    assert (evicted[0] + len(tracker.keys), spared) == (count, [])
+    greedy.remove(tracker)
+    assert budget.free_bytes == bytes_max - ENTRY_BYTES - len(KEY)
