@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
     from kvstore.client.rights import OwnRights
     from kvstore.client.txn.transaction import AsyncTransaction
+    from kvstore.client.watch.watch import AsyncWatch
 
 
 async def needs_login(client: AsyncClient[Any]) -> bool:
@@ -53,3 +54,13 @@ def wait_in_doubt(txn: AsyncTransaction[Any], is_wanted: Callable[[], bool]) -> 
 def decide_at(txn: AsyncTransaction[Any], key: bytes, ordered_writes: int = 0) -> None:
     """Lets the partition of `key` decide `txn`, and so order its last `ordered_writes` writes."""
     txn._decide_at(key, ordered_writes)
+
+
+def write_marks(txn: AsyncTransaction[Any]) -> str | dict[bytes, int]:
+    """Returns the `Change.transaction` of the committed `txn`, or else each key's revision."""
+    return txn._state.marks()
+
+
+async def catch_up(watch: AsyncWatch[Any]) -> None:
+    """Waits until all changes acknowledged so far were taken from `watch`, or raises in time."""
+    await watch._ensure_started().catch_up()

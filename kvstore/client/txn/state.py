@@ -338,7 +338,7 @@ class TxnState(TxnContents):
         self._applied = part.keys, result.body
 
     def marks(self) -> str | dict[bytes, int]:
-        """Implements `AsyncTransaction._marks`."""
+        """Returns what identifies the writes of the commit in a watch."""
         if self._applied is None:
             return "" if self._two_phase is None else self._two_phase.public_name
         keys, results = self._applied[0], decode_results(self._applied[1])

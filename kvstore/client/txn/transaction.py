@@ -248,11 +248,6 @@ class AsyncTransaction(TransactionWrites[V]):
         `is_wanted` returns True. The Redis gateway needs this for blocking pops."""
         self._state.waits_in_doubt = is_wanted
 
-    def _marks(self) -> str | dict[bytes, int]:
-        """After the commit, returns its `Change.transaction`, or else the revision of each stored
-        key. The Redis gateway needs this to recognize its own writes in a watch."""
-        return self._state.marks()
-
     def _decide_at(self, key: bytes, ordered_writes: int = 0) -> None:
         """Makes the partition of `key` the primary, if the transaction uses that partition.
 

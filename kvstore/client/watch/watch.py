@@ -168,11 +168,6 @@ class AsyncWatch(Generic[V]):
             raise inbox.problem
         return None
 
-    async def _catch_up(self) -> None:
-        """Waits until the reader has taken every change that was acknowledged before the call.
-        Raises after the watch's timeout. The Redis gateway needs this for client tracking."""
-        await self._ensure_started().catch_up()
-
     @property
     def is_closed(self) -> bool:
         """Whether the watch has been closed."""

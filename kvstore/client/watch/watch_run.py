@@ -107,8 +107,8 @@ class WatchRun:
         return not self._has_begun.done() and bool(since.revisions) and since.covered is None
 
     async def catch_up(self) -> None:
-        """Implements `AsyncWatch._catch_up`. Only a majority can tell how far that is, because a
-        node that is cut off goes on answering polls for a while."""
+        """Waits until the reader has taken all acknowledged changes. Only a majority can tell how
+        far that is, because a node that is cut off goes on answering polls for a while."""
         dispatcher, deadline_s = await self._core.begin(self._options.timeout_s)
         feeds = feeds_of(self._core, dispatcher)
         wanted = await feeds.current_revisions(self.position.revisions, deadline_s)

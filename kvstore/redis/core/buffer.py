@@ -304,7 +304,7 @@ class TransactionBuffer:
             gateway_hooks.wait_in_doubt(kv_txn, waits_in_doubt)
         await kv_txn.commit(in_order=in_order)
         self.pages.ahead.note_commit(kv_txn)
-        return "" if self.store.observer is None else kv_txn._marks()
+        return "" if self.store.observer is None else gateway_hooks.write_marks(kv_txn)
 
     def _is_single_put(self) -> bool:
         """Whether the transaction only gives a new value to the one key that it has read."""

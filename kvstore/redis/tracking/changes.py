@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Iterable, Mapping
 from typing import Final
 
 from kvstore import AsyncWatch, ChangeKind, KVStoreError, Outcome, PermissionDenied, Unauthenticated
+from kvstore.client import gateway_hooks
 from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.observers import WriteMarks
 from kvstore.redis.core.store import UserStore
@@ -182,7 +183,7 @@ class UserTracking:
         moments, so that they share their requests."""
         while True:
             await asyncio.sleep(self._check_s - asyncio.get_running_loop().time() % self._check_s)
-            await watch._catch_up()
+            await gateway_hooks.catch_up(watch)
 
     async def _deliver(self, watch: AsyncWatch[bytes]) -> None:
         while changes := await watch.take(_TAKEN_MAX):

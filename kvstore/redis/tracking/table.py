@@ -83,7 +83,7 @@ class TrackingTable:
         self.prefixes: dict[bytes, dict[Tracker, None]] = {}
         self.keys_max = 1_000_000
         """The setting `tracking-table-max-keys`; 0 for no limit but the budget."""
-        self._used_bytes = 0
+        self.used_bytes = 0
         self._running: dict[bytes, dict[TrackedRequest, None]] = {}
         """The requests that may be reading each stored key."""
         self._layout = layout
@@ -135,9 +135,9 @@ class TrackingTable:
         """Invalidates the oldest keys beyond `keys_max`. Beyond the budget, invalidates those of
         the user who has most."""
         if 0 < self.keys_max < len(self.readers):
-            self._evict(len(self.readers) - self.keys_max)
+            self.evict(len(self.readers) - self.keys_max)
         while self._budget.free_bytes < 0:
-            max(self._budget.tables, key=lambda each: each._used_bytes)._evict(_EVICTED_AT_ONCE)
+            max(self._budget.tables, key=lambda each: each.used_bytes).evict(_EVICTED_AT_ONCE)
 
     def invalidate(self, writers: Mapping[bytes, Writer]) -> None:
         """Announces changes. `writers` has the stored keys, each with its only writer."""
@@ -185,7 +185,8 @@ class TrackingTable:
         elif not tracker.send(tracker, names):
             tracker.has_missed = True
 
-    def _evict(self, count: int) -> None:
+    def evict(self, count: int) -> None:
+        """Invalidates the `count` oldest keys."""
         self.invalidate(dict.fromkeys(islice(self.readers, count)))
 
     def _forget_all(self, tracker: Tracker) -> None:
@@ -198,7 +199,7 @@ class TrackingTable:
         self._count(-ENTRY_BYTES - len(key))
 
     def _count(self, size: int) -> None:
-        self._used_bytes += size
+        self.used_bytes += size
         self._budget.free_bytes -= size
 
     def _name(self, key: bytes) -> bytes:

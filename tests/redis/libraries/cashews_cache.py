@@ -28,7 +28,7 @@ async def main(urls: list[str]) -> None:
         async with asyncio.timeout(200):
             while not await is_cached(wanted):
                 await asyncio.sleep(0.02)
-        print(wanted, flush=True)
+        print(wanted, flush=True)  # noqa: T201
 
 
 if __name__ == "__main__":

@@ -108,9 +108,9 @@ async def test_a_user_cannot_see_or_kill_the_connections_of_another(
 ) -> None:
     other = Peer(gateway)
     await peer("AUTH kvstore_good")
-    await other.pipeline("AUTH kvstore_also_good", "SUBSCRIBE secret")
+    _, number, _ = await other.pipeline("AUTH kvstore_also_good", "CLIENT ID", "SUBSCRIBE secret")
     assert (await peer("CLIENT LIST")).count(b"id=") == 1
-    assert await peer.pipeline("CLIENT KILL ID 2", "PUBSUB CHANNELS") == [0, []]
+    assert await peer.pipeline(f"CLIENT KILL ID {number}", "PUBSUB CHANNELS") == [0, []]
 
 
 async def test_the_number_of_tokens_in_use_is_limited(

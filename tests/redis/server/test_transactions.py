@@ -18,8 +18,9 @@ from tests.support.garbage import VALUE, holders_of_values_in_garbage
 async def test_multi_commits_once_and_an_error_affects_no_other_command(
     peer: Peer, kv: Any
 ) -> None:
+    own_id = await peer("CLIENT ID")
     responses = await peer.pipeline("MULTI", "SET a x", "INCR a", "CLIENT ID", "INCR b", "EXEC")
-    assert responses[-1] == ["OK", "-ERR value is not an integer or out of range", 1, 1]
+    assert responses[-1] == ["OK", "-ERR value is not an integer or out of range", own_id, 1]
     assert kv.commits == 1
 
 

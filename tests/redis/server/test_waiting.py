@@ -126,8 +126,11 @@ async def test_a_wait_ends_when_its_watch_is_refused(gateway: RedisGateway, kv: 
 
 
 async def test_a_client_can_be_unblocked(gateway: RedisGateway, peer: Peer) -> None:
-    waiter = await blocked(gateway, "BLPOP jobs 0")
-    assert await peer("CLIENT UNBLOCK 2 ERROR") == 1
+    waiter = Peer(gateway)
+    number = await waiter("CLIENT ID")
+    waiter.send("BLPOP jobs 0")
+    assert await waiter.received() == []
+    assert await peer(f"CLIENT UNBLOCK {number} ERROR") == 1
     assert (await waiter.reply()).startswith("-UNBLOCKED")
 
 
