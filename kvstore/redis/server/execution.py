@@ -63,8 +63,8 @@ async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list
         calls,
         session.database,
         session.protocol,
-        is_pipeline=True,
         tracked=session.tracked,
+        is_pipeline=True,
         watching=session.watched,
         is_abandoned=session.has_given_up,
     )
