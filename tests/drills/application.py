@@ -12,7 +12,7 @@ import redis
 from kvstore import Client, Transaction
 from kvstore.client.lock.holder import new_owner
 from kvstore.local.plan import HOST, free_ports
-from tests.drills.commands import PATIENCE_S, Shell
+from tests.drills.commands import TIMEOUT_S, Shell
 from tests.drills.ledger import REDIS, UNREADABLE, Ledger, State, Value
 from tests.drills.site import Site
 from tests.support.waiting import block_until
@@ -32,9 +32,9 @@ class Connection:
         token = (shell.folder / token_file).read_text().strip()
         (port,) = free_ports(HOST, 1)
         self._gateway = shell.start(f"redis --listen {HOST}:{port} {site.flags}")
-        self.kv = Client(site.endpoints, tls=site.tls, token=token, timeout_s=PATIENCE_S)
-        self.redis = redis.Redis(HOST, port, password=token, socket_timeout=PATIENCE_S, retry=None)
-        block_until(self._has_gateway, "the gateway serves", within_s=PATIENCE_S)
+        self.kv = Client(site.endpoints, tls=site.tls, token=token, timeout_s=TIMEOUT_S)
+        self.redis = redis.Redis(HOST, port, password=token, socket_timeout=TIMEOUT_S, retry=None)
+        block_until(self._has_gateway, "the gateway serves", within_s=TIMEOUT_S)
 
     def _has_gateway(self) -> bool:
         assert not self._gateway.has_ended(), self._gateway
@@ -110,7 +110,7 @@ class Application:
 
     def work(self, steps: int = 30) -> None:
         """Makes `steps` random writes. Requires that fencing tokens rise."""
-        with self.kv.lock("lock/leader", ttl=15, timeout_s=PATIENCE_S) as lock:
+        with self.kv.lock("lock/leader", ttl=15, timeout_s=TIMEOUT_S) as lock:
             assert lock.fence.token > self._token, "a fencing token has not risen"
             self._token = lock.fence.token
         for _ in range(steps):
@@ -138,13 +138,13 @@ class Application:
         """Returns a function that returns the messages that have arrived in the meantime."""
         subscription = self.redis.pubsub()
         subscription.subscribe(_CHANNEL)
-        assert subscription.get_message(timeout=PATIENCE_S)["type"] == "subscribe"
+        assert subscription.get_message(timeout=TIMEOUT_S)["type"] == "subscribe"
 
         def messages() -> list[bytes]:
             self.redis.publish(_CHANNEL, "end")
             with subscription:
                 return list(
-                    iter(lambda: subscription.get_message(timeout=PATIENCE_S)["data"], b"end")
+                    iter(lambda: subscription.get_message(timeout=TIMEOUT_S)["data"], b"end")
                 )
 
         return messages

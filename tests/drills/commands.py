@@ -14,7 +14,7 @@ from pathlib import Path
 
 from kvstore.cli.main import main
 
-PATIENCE_S = 180
+TIMEOUT_S = 180
 """The time for any one step, which only a very busy machine needs."""
 
 _FORKS = multiprocessing.get_context("forkserver")
@@ -84,7 +84,7 @@ class Job:
         return self.code is not None
 
     def wait(self) -> Job:
-        assert self.has_ended(PATIENCE_S), self
+        assert self.has_ended(TIMEOUT_S), self
         return self
 
     def succeed(self) -> Job:

@@ -17,7 +17,7 @@ from random import Random
 
 from kvstore import Client
 from tests.drills.application import Application, Connection
-from tests.drills.commands import PATIENCE_S, Job, Shell
+from tests.drills.commands import TIMEOUT_S, Job, Shell
 from tests.drills.ledger import require_equal, require_one_of
 from tests.drills.site import Site
 from tests.support.waiting import block_until
@@ -134,7 +134,7 @@ class Drill:
             self.mirror = None
 
     def verify_mirror(self) -> None:
-        self.shell.run(f"{self._mirror_line} --verify --wait {PATIENCE_S // 2}")
+        self.shell.run(f"{self._mirror_line} --verify --wait {TIMEOUT_S // 2}")
 
     def interrupt(self, line: str) -> Job | None:
         """In half of the calls, starts a command and interrupts it, unless it is too quick."""
@@ -163,7 +163,7 @@ class Drill:
         self.app.kv.put("beat", beat)
         if self.mirror is not None:
             token, tls = self._token("standby"), self.standby.tls
-            with Client(self.standby.endpoints, tls=tls, token=token, timeout_s=PATIENCE_S) as kv:
+            with Client(self.standby.endpoints, tls=tls, token=token, timeout_s=TIMEOUT_S) as kv:
                 self._await(lambda: kv.get("beat") == beat.encode(), "the standby is current")
         if self.backup is not None:
             self._await(lambda: "wrote a base" in self.backup.output or self._has_base(), "a base")
@@ -195,7 +195,7 @@ class Drill:
             self.backup, self.mirror = self._supervised(self.backup), self._supervised(self.mirror)
             return condition()
 
-        block_until(holds, what, within_s=PATIENCE_S)
+        block_until(holds, what, within_s=TIMEOUT_S)
 
     def _supervised(self, service: Job | None) -> Job | None:
         if service is None or not service.has_ended():

@@ -7,7 +7,7 @@ import shutil
 import time
 from datetime import datetime
 
-from tests.drills.commands import PATIENCE_S
+from tests.drills.commands import TIMEOUT_S
 from tests.drills.drill import Drill
 from tests.drills.ledger import REDIS, UNREADABLE, State, require_equal, require_one_of
 from tests.drills.repairs import Loss, Source, repair
@@ -70,7 +70,7 @@ def lose_majority(drill: Drill, source: Source, *, nodes: int) -> None:
     drill.set_up(nodes)
     site, shell, ledger = drill.main, drill.shell, drill.ledger
     in_file, survivor = _ordinary_day(drill), drill.random.choice(site.nodes)
-    block_until(lambda: shell.start(f"scrub {site.flags}").wait().code == 0, within_s=PATIENCE_S)
+    block_until(lambda: shell.start(f"scrub {site.flags}").wait().code == 0, within_s=TIMEOUT_S)
     site.cluster.stop(survivor)
     survived = ledger.state
     _doomed_work(drill)
@@ -94,7 +94,7 @@ def lose_majority(drill: Drill, source: Source, *, nodes: int) -> None:
     for _ in range(2):
         site.cluster.add()
     status = f"rebalance status {site.flags}"
-    block_until(lambda: shell.start(status).has_ended(PATIENCE_S) and _is_settled(drill), "settled")
+    block_until(lambda: shell.start(status).has_ended(TIMEOUT_S) and _is_settled(drill), "settled")
     partitions = empty if empty and source is not Source.STANDBY else empty | at_risk
     _repair_and_protect(drill, Loss(lost_s, partitions, source, saved))
 

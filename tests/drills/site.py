@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kvstore import LocalCluster
 from kvstore.security.tls import Tls
-from tests.drills.commands import PATIENCE_S, Shell
+from tests.drills.commands import TIMEOUT_S, Shell
 
 
 class Site:
@@ -15,7 +15,7 @@ class Site:
 
     def __init__(self, folder: Path, nodes: int, partitions: int) -> None:
         self.cluster = LocalCluster(
-            nodes, partitions=partitions, data_dir=folder, secure=True, ready_timeout_s=PATIENCE_S
+            nodes, partitions=partitions, data_dir=folder, secure=True, ready_timeout_s=TIMEOUT_S
         )
         self.partitions = partitions
         self.lost: list[str] = []

@@ -117,6 +117,15 @@ async def test_a_caller_is_identified_by_its_certificate(
         assert caller.peer.startswith("[127.0.0.1]:")
 
 
+async def test_a_node_is_accepted_at_an_address_that_its_certificate_lacks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(certificates, "_LOCAL_HOSTS", ())
+    certs = Certs(tmp_path)
+    async with IdentityServer(certs.of("n1")) as port:
+        assert (await direct_identity(port, certs.of(None))).is_encrypted
+
+
 async def test_a_caller_without_tls_is_told_which_flag_to_pass(secure: IdentityServer) -> None:
     advice = "this node takes encrypted connections only: give --tls-ca"
     assert advice in await direct_error(secure, None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from argparse import Namespace
+from argparse import Action, Namespace
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -229,9 +229,25 @@ def _revoke(options: Options, args: Namespace) -> None:
     )
 
 
+class _NameAction(Action):
+    """Stores a name. Refuses a token, which an error and the audit log would repeat."""
+
+    def __call__(
+        self, _parser: object, args: Namespace, name: object, _flag: object = None
+    ) -> None:
+        from kvstore.security.access import hash_token  # noqa: PLC0415 - not for --help
+
+        if hash_token(str(name).strip()):
+            raise InvalidArgument(
+                f"nothing was changed: {self.metavar} must be a name, but is a token. To revoke a"
+                " token, run kvstore user token USER --revoke TOKEN"
+            )
+        setattr(args, self.dest, name)
+
+
 def add_name(parser: Parser, name: str, text: str) -> None:
     """Adds the argument that names a user or role."""
-    parser.add_argument(name, metavar=name.upper(), help=text)
+    parser.add_argument(name, metavar=name.upper(), help=text, action=_NameAction)
 
 
 def _add_user_and_role(parser: Parser) -> None:

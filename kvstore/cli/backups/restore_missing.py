@@ -1,7 +1,7 @@
 """Implements `kvstore restore --missing-in`.
 
 A backup from after the loss cannot have the lost keys. But somebody may use one to repair a later
-mistake, so the command never chooses an older state by itself. It names that state, and fails only
+mistake, so the command never chooses an older state unasked. It names that state, and fails only
 if the backup is provably of no use.
 """
 

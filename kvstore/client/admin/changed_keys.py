@@ -14,12 +14,18 @@ from kvstore.client.watch.feed import FeedSubscription
 from kvstore.client.watch.feeds import ClientFeeds, feeds_of
 from kvstore.client.watch.subscribers import PartitionProgress
 from kvstore.client.watch.watch_run import _subscribe_from_now
-from kvstore.errors import HistoryGone, Unavailable
+from kvstore.errors import HistoryGone, PermissionDenied, Unavailable
 
 BYTES_MAX: Final = 128 << 20
 """The memory for noted keys, which suffices for almost a million."""
 _KEY_COST_BYTES: Final = 128
 _ASK_AGAIN_S: Final = 0.25
+
+
+async def require_watchable(client: ClientBase[bytes], prefix: bytes) -> None:
+    """Raises PermissionDenied if the user may not watch `prefix`, and logs no refusal in a node."""
+    if not (await client._own_rights()).may_read_all(prefix):
+        raise PermissionDenied(f"this user may not read all keys with the prefix {prefix!r}")
 
 
 class ChangedKeys:

@@ -12,7 +12,7 @@ from contextlib import closing
 
 from kvstore import AsyncClient, Change, ChangeKind, HistoryGone, PermissionDenied, Record
 from kvstore.backup.increment_file import StoredMark
-from kvstore.client.admin.changed_keys import ChangedKeys
+from kvstore.client.admin.changed_keys import ChangedKeys, require_watchable
 from kvstore.codec.record import decode_record
 from kvstore.datatools.archive.names import Increment
 from kvstore.datatools.history.differences import has_expired
@@ -60,6 +60,7 @@ class LaterWrites:
                 now = await changed.current_revisions()
                 since, self._revisions = {each: self._revisions[each] for each in now}, now
                 if since != now:
+                    await require_watchable(client, self._selection.prefix)
                     await changed.start(since)
                     await changed.catch_up(now)
             except (HistoryGone, PermissionDenied):

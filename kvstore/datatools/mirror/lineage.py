@@ -90,6 +90,8 @@ async def promotion_ms(client: AsyncClient, prefix: bytes, source_id: str) -> in
 
 async def has_other_keys(client: AsyncClient, prefix: bytes, within: bytes = b"") -> bool:
     """Returns whether the user can see a key that begins with `within`, but not with `prefix`."""
+    if not (await client._own_rights()).may_read_all(within):
+        return False
     with suppress(PermissionDenied):
         for reverse in (False, True):
             ends = [key async for key in client.scan_keys(prefix=within, limit=1, reverse=reverse)]
@@ -135,8 +137,8 @@ class MoveWatch:
         """Returns whether a switchover has left `entry`, and no mirror brings the writes back."""
         if not Role.STANDBY.is_in(entry):
             return Role.DECISION.is_in(entry)
-        try:
-            state = decode_state(await self._client.get(entry.owner) or b"")
-        except PermissionDenied:
-            return SWITCHOVER in entry.reason
-        return state is not None and state.is_former_source
+        with suppress(PermissionDenied):
+            if (await self._client._own_rights()).may_read(entry.owner):
+                state = decode_state(await self._client.get(entry.owner) or b"")
+                return state is not None and state.is_former_source
+        return SWITCHOVER in entry.reason

@@ -12,7 +12,15 @@ from collections.abc import Callable, Iterable
 from enum import Enum
 from typing import Final, NamedTuple
 
-from kvstore import UNSET, AsyncSnapshot, AsyncTransaction, ConditionFailed, KVStoreError, Outcome
+from kvstore import (
+    UNSET,
+    AsyncSnapshot,
+    AsyncTransaction,
+    ConditionFailed,
+    KVStoreError,
+    Outcome,
+    PermissionDenied,
+)
 from kvstore.client import gateway_hooks
 from kvstore.redis.core.layout import MARKER, ValueType, pack_value, unpack_value
 from kvstore.redis.core.observers import ReadObserver, WriteMarks
@@ -160,6 +168,9 @@ class TransactionBuffer:
 
     async def _fetch_guessed(self) -> None:
         if missing := [key for key in self._guessed if key not in self.reads.values]:
+            if not all(map(self.store.rights.may_read, missing)):
+                # Only a real run may ask, because a node logs the refusal as the user's attempt.
+                raise PermissionDenied("a trial run has reached a key that the user may not read")
             await self.reads.fetch(missing)
 
     async def ttl_ms(self, key: bytes) -> int | None:

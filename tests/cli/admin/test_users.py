@@ -85,6 +85,14 @@ def test_an_empty_token_file_or_a_token_given_as_a_file_name_is_explained(
     assert token[-43:] not in message
 
 
+@pytest.mark.parametrize("words", ["user revoke bob", "user token", "user remove", "role remove"])
+def test_a_token_given_as_a_name_is_not_echoed(at_cluster: Command, words: str) -> None:
+    token = new_token()
+    refused = at_cluster(*words.split(), token)
+    assert (refused.code, token[-20:-5] in refused.err) == (5, False)
+    assert "--revoke TOKEN" in error_line(refused)
+
+
 def test_a_malformed_token_is_not_echoed(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:

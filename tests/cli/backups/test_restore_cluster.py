@@ -10,7 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from kvstore import AsyncClient, Client, Fenced, InvalidArgument, LocalCluster, PermissionDenied
+from kvstore import (
+    AsyncClient,
+    Client,
+    ConditionFailed,
+    Fenced,
+    InvalidArgument,
+    LocalCluster,
+    PermissionDenied,
+)
 from kvstore.backup.reader import BackupReader
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.revisions import raise_revisions
@@ -85,6 +93,7 @@ def test_fencing_tokens_grow_across_a_restore_and_old_tokens_and_cursors_are_rej
 ) -> None:
     path = tmp_path / "a.backup"
     with LocalCluster(nodes=1, partitions=2) as old, Client(old.endpoints, timeout_s=30) as kv:
+        kv.put("config", "0")
         revision = kv.put("config", "1")
         assert command("backup", str(path), "--endpoints", old.endpoints).code == 0
         with kv.watch(prefix="{job}") as watch:
@@ -102,7 +111,10 @@ def test_fencing_tokens_grow_across_a_restore_and_old_tokens_and_cursors_are_rej
                 pass
             with pytest.raises(InvalidArgument, match="cluster"):
                 kv.merge_token(session)
-            assert kv.get_record("config").mod_revision > revision
+            record = kv.get_record("config")
+            assert (record.version, record.mod_revision > revision) == (1, True)
+            with pytest.raises(ConditionFailed):
+                kv.put("config", "2", if_revision=revision)
             present = fence_of(kv)
             assert present.token > former.token
             for key in "abcdef":

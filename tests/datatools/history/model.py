@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from kvstore import Change, ChangeKind, ConditionFailed, Record
 from kvstore.backup.increment_file import IncrementWriter, StoredMark
 from kvstore.backup.writer import BackupEncoder
+from kvstore.client.rights import OwnRights
 from kvstore.codec.backup import encode_rows
 from kvstore.codec.record import encode_record, with_time_left
 from kvstore.codec.routing import partition_for
@@ -55,6 +56,9 @@ class Model:
         self.dirty.add(key)
         self.changes.append(Change(kind, key, None, self.revision, 0))
         return old
+
+    async def _own_rights(self):
+        return OwnRights()
 
     async def cluster_map(self):
         return SimpleNamespace(cluster_id=self.cluster_id, recovery_index=self.recovery_index)

@@ -16,6 +16,7 @@ import pytest
 from redis import Redis
 
 from kvstore import Client, LocalCluster
+from kvstore.cli.history import source
 from kvstore.datatools.archive.names import format_time
 from kvstore.local.continuous_backup import backup_process
 from kvstore.local.processes import ProcessState, state_of
@@ -79,6 +80,13 @@ def test_history_and_undo_see_a_put_without_a_pause(cluster, command, kv):
     kv.put("config", "worse")
     assert (command(*undo, "--yes").code, kv.get("config")) == (0, b"good")
     assert b"backup running" in command("local", "status", f"--data-dir={cluster.data_dir}").out
+
+
+def test_the_backup_of_the_default_local_cluster_is_found(cluster, command, kv, monkeypatch):
+    monkeypatch.delenv("KVSTORE_BACKUP")
+    monkeypatch.setattr(source, "default_folder", lambda: cluster.data_dir)
+    kv.put("found", "yes")
+    assert [each["value"] for each in history(command, "found")] == ["yes"]
 
 
 def test_beside_transfers_an_undo_keeps_the_total_or_refuses(command, kv):

@@ -45,8 +45,15 @@ def test_the_nodes_refuse_writes_and_a_backup_saves_everything(command, tmp_path
         assert kv.get("key/0") == b"value"
         saved = command("backup", "--per-partition", str(tmp_path / "backup"), *at)
         assert "100 records" in saved.out.decode() + saved.err
+
+        # The manual's last resort, for a cluster that no longer answers.
+        cluster.stop("n2")
+        cluster.stop("n3")
+        last = f"--backup={tmp_path / 'last'}", "--endpoints", cluster.addresses["n1"]
+        saved = command("recover", "--lost=n2,n3", "--dry-run", "--timeout=30", *last)
+        assert "100 records" in saved.out.decode() + saved.err
+        cluster.stop("n1")
         for node in cluster.node_ids:
-            cluster.stop(node)
             assert "Traceback" not in cluster.logs(node)
 
 

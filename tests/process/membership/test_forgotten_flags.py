@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import time
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -25,6 +24,7 @@ from kvstore.security.tls import TlsCredentials
 from kvstore.service.admin.admin_service import AdminService
 from tests.support.certs import Certs
 from tests.support.guarded import NAMES, AuthCluster, auth_cluster
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
 
@@ -169,8 +169,9 @@ def test_a_node_inherits_auth_from_a_peer_that_starts_later(tmp_path: Path) -> N
         cluster.start("n2", settings={"auth": "on"}, wait=False)
         cluster.start("n3", wait=False)
         with Client(cluster.endpoints, tls=certs.files("n2"), timeout_s=20) as kv:
-            while [node.auth for node in kv.status().nodes] != ["on"] * 3:
-                time.sleep(0.05)
+            block_until(
+                lambda: [node.auth for node in kv.status().nodes] == ["on"] * 3, within_s=45
+            )
         assert 'event="the node starts again"' in cluster.logs("n1")
         with (
             Client(cluster.addresses["n1"], tls=certs.files(), timeout_s=20) as kv,

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,8 +17,9 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pytest
 import redis
 
-from kvstore import Client, LocalCluster, OutcomeUnknown
+from kvstore import AsyncClient, Client, Delete, LocalCluster, OutcomeUnknown, Tls
 from kvstore.client.admin.access import CHANGE_ACCESS, UserManager
+from kvstore.datatools.mirror.lineage import has_other_keys
 from tests.conftest import Command
 from tests.support.waiting import block_until
 
@@ -32,12 +36,15 @@ class Site:
 
     def run(self, line: str, token: str | None = None) -> Any:
         """Runs a command with `token`, or as the cluster's admin."""
+        return self.command(*self.words(line, token))
+
+    def words(self, line: str, token: str | None = None) -> list[str]:
         tls, file = self.cluster.tls, self.folder / "token"
         file.write_text(token or "")
         admin = f"--tls-cert={tls.cert}", f"--tls-key={tls.key}"
         flags = f"--endpoints={self.cluster.endpoints}", f"--tls-ca={tls.ca}"
         login = admin if token is None else (f"--token-file={file}",)
-        return self.command(*line.split(), *flags, f"--timeout={TIMEOUT_S}", *login)
+        return [*line.split(), *flags, f"--timeout={TIMEOUT_S}", *login]
 
     def add_user(self, name: str, rights: str) -> str:
         for line in (f"role set {name} {rights}", f"user add {name}", f"user grant {name} {name}"):
@@ -96,6 +103,56 @@ def test_users_of_gateways_who_stay_within_their_roles_cause_no_refusals(
     (line,) = site.refusals()[len(before) :]
     assert "user=honest" in line
     assert "salaries" in line
+
+
+def test_a_wrong_guess_in_a_trial_run_of_a_script_causes_no_refusal(site: Site) -> None:
+    script = """for i = 1, 9 do redis.call('get', 'own:' .. i) end
+        return redis.call('get', 'own:flag') or redis.call('get', 'secret')"""
+    before, rights = site.refusals(), "--read redis/5/own: --write redis/5/own:"
+    with site.redis(site.add_user("scripter", rights), 5) as scripter:
+        scripter.set("own:flag", "set")
+        with site.redis(site.add_user("other", rights), 5) as other:  # which has not seen the flag
+            assert other.eval(script, 0) == b"set"
+        assert site.refusals() == before
+        scripter.delete("own:flag")
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            scripter.eval(script, 0)
+    assert "secret" in site.refusals()[-1]
+
+
+def test_an_undo_obeys_permissions_and_tries_nothing_beyond_them(site: Site, kv: Client) -> None:
+    keys, archive = ["undo/a", "undo/b"], site.folder / "archive"
+    reader = site.add_user("reader", "--read undo/ --write undo/a")
+    narrow = site.add_user("narrow", " ".join(f"--read {key} --write {key}" for key in keys))
+    kv.put_many(dict.fromkeys(keys, "good"))
+    backup = [sys.executable, "-m", "kvstore", *site.words(f"backup --continuous {archive}")]
+    with subprocess.Popen(backup) as process:
+        try:
+            block_until(lambda: site.run(f"restore {archive} --list").code == 0)
+            site.run(f"history undo/a --backup {archive}")  # waits for the backup
+            kv.transaction(then=[*map(Delete, keys)])
+            changes = site.run(f"history undo/a --backup {archive} --output json").out
+        finally:
+            process.terminate()
+    since = json.loads(changes.splitlines()[0])["time"].replace(" ", "T")
+    undo = f"undo --prefix undo/ --backup {archive} --since {since} --until {since} --yes"
+    refused = site.run(undo, reader)
+    assert (refused.code, kv.get_many(keys)) == (5, {}), refused.err
+    before = site.refusals()
+    kv.put_many({f"elsewhere/{number}": "x" for number in range(20)})  # the backup lacks these
+    assert site.run(undo, narrow).code == 0
+    assert (kv.count(prefix="undo/"), site.refusals()) == (2, before)
+
+
+def test_a_promotion_of_a_prefix_tries_no_other_keys(site: Site) -> None:
+    token, before = site.add_user("standby", "--read site/ --write site/"), site.refusals()
+
+    async def look() -> bool:
+        tls = Tls(ca=site.cluster.tls.ca)
+        async with AsyncClient(site.cluster.endpoints, tls=tls, token=token, timeout_s=60) as kv:
+            return await has_other_keys(kv, b"site/")
+
+    assert (asyncio.run(look()), site.refusals()) == (False, before)
 
 
 def test_a_refused_flushall_has_deleted_nothing(site: Site) -> None:

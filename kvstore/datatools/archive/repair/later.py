@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from contextlib import ExitStack, closing, contextmanager
 
 from kvstore import AsyncClient, Change, ChangeKind, HistoryGone, PermissionDenied, Unavailable
-from kvstore.client.admin.changed_keys import ChangedKeys
+from kvstore.client.admin.changed_keys import ChangedKeys, require_watchable
 from kvstore.client.outcomes import gather_all
 from kvstore.cluster.errors import WATCHES_DISABLED
 from kvstore.datatools.archive.repair.saved import SavedKeys
@@ -51,6 +51,7 @@ class LaterKeys:
             return
         try:
             if partition not in self._watches:
+                await require_watchable(self._client, b"")
                 watch = self._watches[partition] = ChangedKeys(self._client, b"", self._note)
                 self._stack.enter_context(closing(watch))
                 await watch.start({partition: recovery})
