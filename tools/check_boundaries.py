@@ -30,6 +30,7 @@ INSIDE: Final = (
     "kvstore/client/transport/",
     # These send operations themselves, or move them between the dispatcher's queues.
     "kvstore/client/sync/blocking_calls.py",
+    "kvstore/client/sync/blocking_reads.py",
     "kvstore/client/sync/direct.py",
     "kvstore/client/txn/piggyback.py",
 )

@@ -129,6 +129,8 @@ _ON_ONE_KEY: Final = frozenset(
     ("get", "exists", "get_record", "apply", *map(method_name, WRITE_TYPES))
 )
 """Single-key methods, which the calling thread may run itself instead of the background loop."""
+_SMALL_READS: Final = frozenset(("count", "get_many", "get_many_records"))
+"""Methods of the client that begin in the calling thread, and may end on the background loop."""
 _WORDS: Final = (
     (r"\bawait ", ""),
     (r"\basync (with|for)\b", r"\1"),
@@ -224,10 +226,14 @@ def _method(method: Function, blocking: BlockingClass) -> str:
         wrapper = "self._background.run({}, timeout_s)" if is_timed else "self._background.run({})"
         if blocking.name == "Transaction" and method.name in _ON_ONE_KEY:
             wrapper = "self._run_step({})"
+        if is_client and method.name in _SMALL_READS:
+            delegate = "self._inline_client"
+            wrapper = wrapper.replace("_background.run", "_run_read")
     for name, (other, its_wrapper) in _FOR_THREADS.items():
         if re.match(rf"{name}\b", returns):
             method.returns = ast.parse(returns.replace(name, other), mode="eval").body
             wrapper = its_wrapper
+    wrapper = wrapper.replace("_background.iterate", "_iterate") if is_client else wrapper
     text = ast.get_docstring(method, clean=False)
     if text is not None:  # otherwise the method is only a type overload
         for pattern, words in _WORDS:

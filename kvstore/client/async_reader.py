@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, overload
@@ -22,7 +22,7 @@ from kvstore.client.dispatch.read_sections import FreshnessBound, TtlReads, read
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.dispatch.tokens import merge_token, token_of
 from kvstore.client.outcomes import gather_outcomes
-from kvstore.client.scan.range_ops import CountProgress, count_keys
+from kvstore.client.scan.range_ops import CountProgress, count_keys, no_progress
 from kvstore.client.scan.ranges import decoded_cursor, parse_range, parse_scan_arguments
 from kvstore.client.scan.scan import AsyncScan, begin_scan, close_views, key_and_value, only_key
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
@@ -308,9 +308,7 @@ class AsyncReader(ClientBase[V]):
         answered, from which state) to `receipts` for each request to a partition.
         """
         self._usage.read("get_many", keys)
-        found = await get_each(
-            self._core, self._near_cache, self._prefix, keys, consistency, receipts, timeout_s
-        )
+        found = await self._get_each(keys, consistency, receipts, timeout_s)
         return ByKey({key: self._value_of(key, record) for key, record in found.items()})
 
     async def get_many_records(
@@ -322,10 +320,19 @@ class AsyncReader(ClientBase[V]):
         timeout_s: float | None = None,
     ) -> ByKey[Record]:
         """Returns records (value, version, revisions and expiry); otherwise like `get_many`."""
-        found = await get_each(
-            self._core, self._near_cache, self._prefix, keys, consistency, receipts, timeout_s
-        )
+        found = await self._get_each(keys, consistency, receipts, timeout_s)
         return ByKey({key: record_of(key, record) for key, record in found.items()})
+
+    def _get_each(
+        self,
+        keys: Iterable[bytes | str],
+        consistency: Level,
+        receipts: list[Receipt] | None,
+        timeout_s: float | None,
+    ) -> Awaitable[dict[bytes, bytes]]:
+        in_thread = None if self._thread_reads is None else self._thread_reads.records
+        options = (consistency, receipts, timeout_s, in_thread)
+        return get_each(self._core, self._near_cache, self._prefix, keys, *options)
 
     def encode(self, value: V | str) -> bytes:
         """Returns the bytes that this client stores for `value`, for a Put or a Compare.
@@ -499,7 +506,7 @@ class AsyncReader(ClientBase[V]):
         end: bytes | str | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
-        progress: CountProgress = lambda _counted: None,
+        progress: CountProgress = no_progress,
     ) -> int:
         """Returns the number of keys with start ≤ key < end that begin with `prefix`.
 
@@ -517,6 +524,7 @@ class AsyncReader(ClientBase[V]):
             checked_receipts(receipts),
             timeout_s,
             self._needs_tickets,
+            self._thread_reads,
         )
 
     def snapshot(self, *, timeout_s: float | None = None) -> AsyncSnapshot[V]:

@@ -11,6 +11,7 @@ from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.key_calls import KeyCallStarter
 from kvstore.client.rights import OwnRights, fetch_rights, needs_login
+from kvstore.client.scan.thread_reads import ThreadReads
 from kvstore.client.usage import UsageChecks, missing_client_call
 from kvstore.client.values import Codec, V, value_of
 from kvstore.errors import InvalidArgument
@@ -27,6 +28,8 @@ class ClientBase(Generic[V]):
         self._core = core
         self._key_calls: KeyCallStarter = core
         """Starts single-key operations. `Client` replaces it to run them in the calling thread."""
+        self._thread_reads: ThreadReads | None = None
+        """Set in the copy of the client whose methods `Client` starts in the calling thread."""
         self._prefix = b""
         """Prepended to every key. Set by `prefixed`."""
         self._raw_key_type: type | None = bytes

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -16,17 +16,25 @@ class WaitEnded(Exception):
     """The object that a task was waiting for has been closed."""
 
 
+class SwitchToEventLoop:
+    """Awaiting this suspends a step that `BackgroundLoop.start_here` runs in the calling thread.
+    The step resumes on the thread of the event loop."""
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield
+
+
 class Waits:
     """The waits for one object."""
 
     def __init__(self) -> None:
-        self._is_closed = False
+        self.is_closed = False
         self._running: dict[asyncio.Timeout, asyncio.Future[None]] = {}
         """For each wait, what interrupts the wait, and a future that is done when it has ended."""
 
     async def run(self, wait: Callable[[], Awaitable[T]]) -> T:
         """Returns the result of `wait`. Cancels it and raises WaitEnded if `close` comes first."""
-        if self._is_closed:
+        if self.is_closed:
             raise WaitEnded
         end, interruption = running_loop().create_future(), asyncio.timeout(None)
         self._running[interruption] = end
@@ -42,7 +50,7 @@ class Waits:
 
     async def close(self) -> None:
         """Ends all present and future waits, and returns once they have cleaned up."""
-        self._is_closed, loop = True, asyncio.get_running_loop()
+        self.is_closed, loop = True, asyncio.get_running_loop()
         # After a fork, the parent's waits belong to an event loop that does not run here.
         running = {each: end for each, end in self._running.items() if end.get_loop() is loop}
         for interruption in running:

@@ -27,10 +27,11 @@ from kvstore.codec.byteslist import (
 )
 from kvstore.codec.command import decode_command
 from kvstore.codec.limits import Limits
+from kvstore.codec.merged_page import Fallback, MergedPage, encode_merged_page
 from kvstore.codec.read_level import decode_level_read, split_bound, with_bound
 from kvstore.codec.record import HEADER_BYTES, decode_record, with_time_left
 from kvstore.codec.routing import key_hash
-from kvstore.codec.scan import Page, Scan, ViewAction, decode_scan, encode_page
+from kvstore.codec.scan import Page, Scan, ViewAction, decode_page, decode_scan, encode_page
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, map_pb2
 from kvstore.service.rpc.handlers import ADMIN, KV, service_methods
 from tests.client.fake_events import OnEvents, honest_events
@@ -249,6 +250,8 @@ class FakeNode:
         partition = self.cluster.partitions[number]
         if kind in (*READ_LEVELS, *SCAN_LEVELS):
             return self._level_section(partition, kind, body)
+        if kind == kv_pb2.SECTION_KIND_SCAN_MERGED:
+            return self._merged_section(body)
         if partition.leader != self.replica:
             return kv_pb2.SECTION_STATUS_NOT_LEADER, b"", "not the leader", partition.leader
         if kind == kv_pb2.SECTION_KIND_WRITE:
@@ -270,6 +273,18 @@ class FakeNode:
                 return kv_pb2.SECTION_STATUS_EXPIRED, b"", "the view is gone", 0
             result = found
         return kv_pb2.SECTION_STATUS_OK, result, "", 0
+
+    def _merged_section(self, body: bytes) -> tuple[int, bytes, str, int]:
+        partitions = self.cluster.partitions
+        whole = FakePartition()
+        whole.data = {key: record for each in partitions for key, record in each.data.items()}
+        page = decode_page(whole.scan(body, 1 << 30) or b"")
+        is_cut = page.more and len(page.keys) != decode_scan(body).limit
+        if is_cut or max(len(page.keys), page.count) > self.cluster.merged_keys_max:
+            return kv_pb2.SECTION_STATUS_UNAVAILABLE, bytes((Fallback.TOO_LARGE,)), "", 0
+        revisions = [each.revision for each in partitions]
+        merged = MergedPage(page, [at + 1 for at in revisions], [7] * len(revisions), revisions)
+        return kv_pb2.SECTION_STATUS_OK, encode_merged_page(merged), "", 0
 
     def _level_section(
         self, partition: FakePartition, kind: int, body: bytes
@@ -365,6 +380,7 @@ class FakeCluster:
         self.map_has_partitions = True
         """Whether cluster maps list the partitions. False imitates a cluster that is starting."""
         self.page_keys_max = 1 << 30
+        self.merged_keys_max = 1 << 30
         self.page_events_max = 1 << 30
 
     def spread_leaders(self) -> None:

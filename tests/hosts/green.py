@@ -57,6 +57,18 @@ assert len(set(turns[:500])) == 100, "the greenlets did not make progress togeth
 assert result_of(library.spawn(application.exercise_without_a_loop)) == "ok"
 
 
+def read_beside_another_greenlet() -> None:
+    for read in (lambda: list(kv.scan()), kv.count, lambda: kv.get_many(["count"])):
+        has_run = []
+        library.spawn(has_run.append, True)
+        for _ in range(10):
+            read()
+        assert has_run, "a read has blocked the thread"
+
+
+result_of(library.spawn(read_beside_another_greenlet))
+
+
 def wait_in_vain() -> None:
     with library.Timeout(0.05, False):
         kv.wait_for("absent", timeout_s=60)

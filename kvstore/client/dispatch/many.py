@@ -9,6 +9,7 @@ from __future__ import annotations
 from asyncio import CancelledError, Future, ensure_future
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
+from time import monotonic
 from typing import Any, Final, TypeVar
 
 from kvstore.client.consistency import checked_receipts
@@ -19,6 +20,7 @@ from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.client.dispatch.read_sections import ReceiptReads, read_section_for
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES
 from kvstore.client.values import ByKey
+from kvstore.client.waits import SwitchToEventLoop
 from kvstore.codec.change import Action, Fence, Mutation
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
@@ -42,16 +44,27 @@ async def get_each(
     consistency: Any,
     receipts: Any,
     timeout_s: Any,
+    read_in_thread: Callable[[dict[bytes, bytes], float], dict[bytes, bytes] | None] | None,
 ) -> dict[bytes, bytes]:
     """Implements `AsyncClient.get_many`: returns the stored records of the `keys` that exist.
 
-    `prefix` is added to each key, and stripped from the result.
+    `prefix` is added to each key, and stripped from the result. With `read_in_thread`, the call
+    begins in the calling thread (`ThreadReads.records`).
     """
     kind, bound = read_section_for(consistency)
     receipts = checked_receipts(receipts)
     is_plain = kind is ReceiptReads and receipts is None
     full_keys = _full_keys(prefix, keys)
+    spent_s = 0.0
+    if read_in_thread is not None:
+        began_s = monotonic()
+        found = read_in_thread(full_keys, core.checked_timeout_s(timeout_s)) if is_plain else None
+        if found is not None:
+            return {key[len(prefix) :]: record for key, record in found.items()}
+        spent_s = monotonic() - began_s
+        await SwitchToEventLoop()
     dispatcher, deadline_s = await core.begin(timeout_s)
+    deadline_s -= spent_s
     for key in full_keys:
         dispatcher.routing.limits.check_key(key)
     near = None if is_plain or receipts is not None else near_cache

@@ -27,6 +27,14 @@ None means the highest index that the client has seen.
 """
 
 
+def decode_records(result: bytes) -> list[bytes | None]:
+    """Decodes the result of a batch of reads. Raises CodecError if it is malformed."""
+    records, end = decode_optional_list(result)
+    if end != len(result):
+        raise CodecError("a list of records is followed by more bytes")
+    return records
+
+
 class ReadSection(Section):
     """Linearizable reads. Each caller gets the stored record of its key, or None."""
 
@@ -41,9 +49,7 @@ class ReadSection(Section):
 
         Returns the reads that did not fit in the response, if any.
         """
-        records, end = decode_optional_list(result)
-        if end != len(result):
-            raise CodecError("a list of records is followed by more bytes")
+        records = decode_records(result)
         results = self._results_for(records)
         has_rest = 0 < len(records) < len(self.futures)
         complete_futures(

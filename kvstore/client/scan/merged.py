@@ -11,6 +11,7 @@ from collections.abc import Callable
 from itertools import repeat
 
 from kvstore.client.consistency import Consistency, Receipt
+from kvstore.client.dispatch.cluster_view import ClusterView
 from kvstore.client.dispatch.deadlines import set_idle_timeout
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import MergedScanSection, ScanSection
@@ -26,55 +27,88 @@ class MergedRequest:
     """A merged scan that a node has been asked for."""
 
     def __init__(
-        self, dispatcher: Dispatcher, pages: LivePageSource, partition: PartitionId, query: Scan
+        self,
+        dispatcher: Dispatcher,
+        pages: LivePageSource,
+        partition: PartitionId,
+        query: bytes,
+        since_s: float | None,
     ) -> None:
         self._dispatcher = dispatcher
         self._receipts = pages.receipts
         self._own_receipts: list[Receipt] | None = None if pages.receipts is None else []
-        self.began_s = dispatcher.loop.time()
+        self.began_s = dispatcher.loop.time() if since_s is None else since_s
         deadline_s = self.began_s + pages.timeout_s
         if pages.may_be_refused:
             dispatcher.check_page_backlog(MergedScanSection, deadline_s)
         self.future: Future[MergedPage | bytes] = dispatcher.query(
-            MergedScanSection, partition, encode_scan(query), deadline_s, 0, self._own_receipts
+            MergedScanSection, partition, query, deadline_s, 0, self._own_receipts
         )
         set_idle_timeout(self.future, pages.timeout_s)
 
     def page_of(self, outcome: MergedPage | bytes) -> Page | None:
         """Returns the page in the `outcome` of `future`, or None if the leaders must be asked."""
-        if isinstance(outcome, bytes):
-            self._dispatcher.cluster.record_refused_merge(outcome)
-            return None
-        indexes = outcome.indexes
-        self._dispatcher.cluster.record_merge(indexes, self.began_s)
-        if self._receipts is not None and self._own_receipts:
-            node, level = self._own_receipts[0].node, Consistency.LINEARIZABLE
-            self._receipts += [
-                Receipt(node, at, outcome.terms[at], outcome.revisions[at], index, level)
-                for at, index in enumerate(indexes)
-            ]
-        return outcome.page
+        node = self._own_receipts[0].node if self._own_receipts else ""
+        return page_of(self._dispatcher.cluster, outcome, self.began_s, node, self._receipts)
+
+
+def page_of(
+    cluster: ClusterView,
+    outcome: MergedPage | bytes,
+    began_s: float,
+    node: str,
+    receipts: list[Receipt] | None,
+) -> Page | None:
+    """Records the `outcome` of a merged scan at `node`. Returns its page, or None if refused."""
+    if isinstance(outcome, bytes):
+        cluster.record_refused_merge(outcome)
+        return None
+    cluster.record_merge(outcome.indexes, began_s)
+    if receipts is not None and node:
+        level = Consistency.LINEARIZABLE
+        receipts += [
+            Receipt(node, at, outcome.terms[at], outcome.revisions[at], index, level)
+            for at, index in enumerate(outcome.indexes)
+        ]
+    return outcome.page
+
+
+def is_mergeable(dispatcher: Dispatcher, pages: LivePageSource, rest: ScanRange) -> bool:
+    """Returns whether a merged scan can read `rest`, and would save requests."""
+    if pages.kind is not ScanSection or rest.is_empty or not dispatcher.cluster.can_merge_scans:
+        return False
+    return len(rest.partitions(dispatcher.partitions)) > 1
+
+
+def merged_query(rest: ScanRange, counts: bool) -> bytes:
+    """Returns the encoded request for the rows of `rest`, or for their number if `counts`."""
+    limit = 0 if rest.separator else min(rest.limit or 0, MERGED_KEYS_MAX + 1)
+    return encode_scan(
+        Scan(rest.start, rest.end, limit, MERGED_BYTES_MAX, rest.keys_only, rest.reverse, counts)
+    )
+
+
+def rows_of(page: Page, rest: ScanRange) -> list[Row]:
+    """Returns the rows of a merged page. With a separator, each name comes once."""
+    keys = dict.fromkeys(map(rest.name_of, page.keys)) if rest.separator else page.keys
+    return list(zip(keys, page.records or repeat(b""), strict=False))
 
 
 def request_merged(
     dispatcher: Dispatcher, pages: PageSource, rest: ScanRange, *, counts: bool = False
-) -> MergedRequest | None:
+) -> tuple[MergedRequest | None, float | None]:
     """Asks one node for the rows of `rest` in all partitions, or for their number if `counts`.
 
-    Returns None if the leaders must be asked instead.
+    Returns the request, or None if the leaders must be asked instead. Also returns when the timeout
+    began, if the calling thread has made an attempt before.
     """
-    if not isinstance(pages, LivePageSource) or pages.kind is not ScanSection:
-        return None
-    if rest.is_empty or len(rest.partitions(dispatcher.partitions)) == 1:
-        return None
-    partition = dispatcher.cluster.next_merging_partition()
+    if not isinstance(pages, LivePageSource) or not is_mergeable(dispatcher, pages, rest):
+        return None, None
+    earlier, pages.earlier = pages.earlier, None
+    since_s, partition = earlier or (None, dispatcher.cluster.next_merging_partition())
     if partition is None:
-        return None
-    limit = 0 if rest.separator else min(rest.limit or 0, MERGED_KEYS_MAX + 1)
-    query = Scan(
-        rest.start, rest.end, limit, MERGED_BYTES_MAX, rest.keys_only, rest.reverse, counts
-    )
-    return MergedRequest(dispatcher, pages, partition, query)
+        return None, since_s
+    return MergedRequest(dispatcher, pages, partition, merged_query(rest, counts), since_s), since_s
 
 
 class MergedRows:
@@ -97,10 +131,8 @@ class MergedRows:
         """Returns the next rows, or none at the end. Raises the error of a page that is needed."""
         request, self._request = self._request, None
         if request is not None and (page := request.page_of(await request.future)) is not None:
-            keys, self._has_more = page.keys, page.more
-            if self._rest.separator:
-                keys = list(map(self._rest.name_of, keys))
-            return list(zip(keys, page.records or repeat(b""), strict=False))
+            self._has_more = page.more
+            return rows_of(page, self._rest)
         if not self._has_more:
             return []
         if self._leaders is None:

@@ -28,6 +28,8 @@ from kvstore.client.scan.merged import request_merged
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan, next_entries, only_key
 from kvstore.client.scan.scan_part import LivePageSource, PageSource, discard
+from kvstore.client.scan.thread_reads import ThreadReads
+from kvstore.client.waits import SwitchToEventLoop
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.change import Fence
 from kvstore.codec.scan import Page, Scan
@@ -52,6 +54,10 @@ DeleteProgress = Callable[[int], None]
 """Called with the number of keys deleted so far."""
 
 
+def no_progress(_counted: int) -> None:
+    """The default `progress` of a count."""
+
+
 async def count_keys(
     core: ClientCore,
     key_range: ScanRange,
@@ -59,19 +65,31 @@ async def count_keys(
     receipts: list[Receipt] | None,
     timeout_s: float | None,
     needs_ticket: bool,
+    reads: ThreadReads | None,
 ) -> int:
-    """Returns the number of keys in `key_range`. `timeout_s` applies to each page."""
+    """Returns the number of keys in `key_range`. `timeout_s` applies to each page.
+
+    With `reads`, the count begins in the calling thread.
+    """
     effective_timeout_s = core.checked_timeout_s(timeout_s)
+    may_be_refused = needs_ticket and not core.has_idle_timeout
+    pages = LivePageSource(effective_timeout_s, ScanSection, 0, receipts, may_be_refused)
+    if reads is not None:
+        # Only the event loop's thread calls `progress`.
+        if (
+            progress is no_progress
+            and (page := reads.merged_page(pages, key_range, counts=True)) is not None
+        ):
+            return page.count
+        await SwitchToEventLoop()
     dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(timeout_s)
-    if may_be_refused := needs_ticket and not core.has_idle_timeout:
+    if may_be_refused:
         if dispatcher.cluster.has_delays:
             await dispatcher.tickets.admit(key_range.partitions(dispatcher.partitions), deadline_s)
         dispatcher.check_page_backlog(ScanSection, deadline_s)
-    pages = LivePageSource(effective_timeout_s, ScanSection, 0, receipts, may_be_refused)
-    if not dispatcher.cluster.can_merge_scans or not (
-        merged := request_merged(dispatcher, pages, key_range, counts=True)
-    ):
-        total = await count_pages(dispatcher, key_range, pages, progress)
+    merged, since_s = request_merged(dispatcher, pages, key_range, counts=True)
+    if merged is None:
+        total = await count_pages(dispatcher, key_range, pages, progress, since_s)
     elif (page := merged.page_of(await merged.future)) is None:
         total = await count_pages(dispatcher, key_range, pages, progress, merged.began_s)
     else:

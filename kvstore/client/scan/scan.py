@@ -19,6 +19,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iter
 from dataclasses import replace
 from functools import partial
 from itertools import islice
+from operator import length_hint
 from random import Random
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar, cast
 
@@ -29,17 +30,19 @@ from kvstore.client.dispatch.read_sections import scan_section_for
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX
 from kvstore.client.lock_records import is_lock_record
 from kvstore.client.scan.merge import Row, RowMerger
-from kvstore.client.scan.merged import MergedRequest, MergedRows, request_merged
+from kvstore.client.scan.merged import MergedRequest, MergedRows, request_merged, rows_of
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan_part import (
     LEVEL_KEYS_MIN,
     LEVEL_TOTAL_KEYS_MIN,
     VIEW_ACTION_TIMEOUT_S,
+    EarlierAttempt,
     LivePageSource,
     PageSource,
     PartitionScan,
     send_view_action,
 )
+from kvstore.client.scan.thread_reads import ThreadReads
 from kvstore.client.values import value_of
 from kvstore.client.waits import WaitEnded, Waits
 from kvstore.codec.record import HEADER_BYTES, RECORD_FORMAT
@@ -87,7 +90,7 @@ class ScanMerger:
         """The revision of each partition's snapshot, known from the first entry on."""
         self._is_pinned = False
         """Whether the snapshots stay open after this scan ends, for another scan to resume."""
-        self._is_over = False
+        self.is_over = False
         self.was_interrupted = False
         """Whether a cancellation or an error has ended the scan early."""
         self._yielded = 0
@@ -109,7 +112,7 @@ class ScanMerger:
 
     def pin(self) -> str:
         """Keeps the scan's snapshots open, and returns a cursor for resuming the scan in them."""
-        if not self.is_consistent or not self.revisions or self._is_over:
+        if not self.is_consistent or not self.revisions or self.is_over:
             raise InvalidArgument(
                 "only a consistent scan can be pinned, while it is under way: after its first "
                 "entry and before its end"
@@ -198,6 +201,32 @@ class ScanMerger:
         """
         if self._range.separator:
             return []  # only `entries` skips the names that several partitions have
+        return self._take(count, convert, prefix_bytes)
+
+    def read_in_thread(
+        self, reads: ThreadReads, convert: Convert[T], prefix_bytes: int, step: int
+    ) -> Iterator[list[T]]:
+        """Yields the first entries in lists of up to `step`, if the calling thread can read them.
+
+        Unless `is_over` is True afterwards, `entries` continues the scan.
+        """
+        since, pages, limit = self._since, self._pages, self._range.limit
+        if since.view or since.revisions or not isinstance(pages, LivePageSource):
+            return
+        cluster_id = reads.cluster_id
+        if since.cluster_id not in ("", cluster_id):
+            return
+        rest = self._range if self.last is None else self._range.rest_after(self.last)
+        if (page := reads.merged_page(pages, rest, counts=False)) is None:
+            return
+        self._cluster_id, rows = cluster_id, rows_of(page, rest)
+        self._rows = iter(rows)
+        while length_hint(self._rows) and self._yielded != limit:
+            yield self._take(step, convert, prefix_bytes)
+        self.is_over = self._yielded == limit or not page.more  # or else some rows were locks
+        pages.earlier = None if self.is_over else EarlierAttempt(None, None)
+
+    def _take(self, count: int, convert: Convert[T], prefix_bytes: int) -> list[T]:
         if self._range.limit is not None:
             count = min(count, self._range.limit - self._yielded)
         rows = list(islice(self._rows, count))
@@ -221,12 +250,13 @@ class ScanMerger:
                 f"the cursor pins {len(since.revisions)} partitions; there are {partitions}"
             )
         self._cluster_id = cluster_id
+        since_s = None
         if dispatcher.cluster.can_merge_scans and not self.is_consistent:
             rest = self._range if self.last is None else self._range.rest_after(self.last)
-            self._merged = request_merged(dispatcher, self._pages, rest)
+            self._merged, since_s = request_merged(dispatcher, self._pages, rest)
             if self._merged is not None:
                 return MergedRows(self._merged, rest, partial(self._ask_leaders, dispatcher))
-        return self._ask_leaders(dispatcher, None)
+        return self._ask_leaders(dispatcher, since_s)
 
     def _ask_leaders(self, dispatcher: Dispatcher, since_s: float | None) -> RowMerger:
         """Requests each partition's first page after `last`, with a timeout from `since_s` on."""
@@ -276,7 +306,7 @@ class ScanMerger:
 
     def _close(self, dispatcher: Dispatcher) -> list[Future[Page]]:
         """Releases pages and snapshots. Returns the futures of the close requests."""
-        self._is_over, self._rows, self._merged = True, iter(()), None
+        self.is_over, self._rows, self._merged = True, iter(()), None
         if self._keep_alive_timer is not None:
             self._keep_alive_timer.cancel()
         parts, self._parts = self._parts, []
@@ -479,3 +509,8 @@ async def next_entries(scan: AsyncScan[T], count: int) -> list[T]:
         if len(entries) == count:
             break
     return entries
+
+
+def read_in_thread(scan: AsyncScan[T], reads: ThreadReads, step: int) -> Iterator[list[T]]:
+    """Begins `scan` in the calling thread, as `ScanMerger.read_in_thread` describes."""
+    return scan._merge.read_in_thread(reads, scan._convert, len(scan._prefix), step)

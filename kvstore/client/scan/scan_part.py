@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from asyncio import Future
 from dataclasses import replace
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.deadlines import set_idle_timeout
@@ -44,6 +44,15 @@ class PageSource(Protocol):
         """Requests one page of `partition`."""
 
 
+class EarlierAttempt(NamedTuple):
+    """What the calling thread has tried, before it left a first page to the event loop."""
+
+    began_s: float | None
+    """When the timeout began; None if the thread got its page, and the scan needs another."""
+    partition: PartitionId | None
+    """The partition whose leader should get the merged scan; None to ask all leaders."""
+
+
 class LivePageSource:
     """A `PageSource` that reads live data through the dispatcher, at one consistency level."""
 
@@ -66,6 +75,7 @@ class LivePageSource:
         """The consistency bound that goes with `kind`."""
         self.receipts = receipts
         """Collects one receipt per page."""
+        self.earlier: EarlierAttempt | None = None
         self._query: Scan | None = None
         self._body = b""
         """The last query, encoded. The first pages of all partitions share it."""

@@ -20,7 +20,8 @@ from typing import Any, Final, TypeVar
 
 from kvstore.client.dispatch.core import TIMEOUT_S_DEFAULT
 from kvstore.client.interrupts import is_interrupt
-from kvstore.client.scan.scan import AsyncScan, next_entries
+from kvstore.client.scan.scan import AsyncScan, next_entries, read_in_thread
+from kvstore.client.scan.thread_reads import ThreadReads
 from kvstore.client.sync.handover import CallHandover
 from kvstore.client.sync.waiters import CalledFromOwnThread
 from kvstore.client.transport.fork import (
@@ -136,16 +137,25 @@ class BackgroundLoop:
         if self.handover is not None:
             self.handover.call_soon(function)
 
-    def iterate(self, source: AsyncScan[T]) -> BlockingEntries[T]:
-        """Turns the async scan `source` into a blocking iterator that closes it at the end."""
+    def iterate(self, source: AsyncScan[T], reads: ThreadReads | None = None) -> BlockingEntries[T]:
+        """Turns the async scan `source` into a blocking iterator that closes it at the end.
+
+        With `reads`, the scan begins in the thread that asks for its first entry.
+        """
         waits = Waits()
-        return self._iterate(source, self.process, waits), lambda: self.clean_up(waits.close())
+        entries = self._iterate(source, reads, self.process, waits)
+        return entries, lambda: self.clean_up(waits.close())
 
     def _iterate(
-        self, source: AsyncScan[T], process: object, waits: Waits
+        self, source: AsyncScan[T], reads: ThreadReads | None, process: object, waits: Waits
     ) -> Generator[T, None, None]:
         """Implements `iterate`. `process` is the process that created `source`."""
-        more = True
+        if reads is not None and self.process is process:
+            for step in read_in_thread(source, reads, SCAN_STEP):
+                if waits.is_closed:
+                    return
+                yield from step
+        more = not source._merge.is_over
         try:
             while more:
                 if self.process is not process:

@@ -26,6 +26,7 @@ from kvstore.client.dispatch.read_sections import FreshnessBound, ProvisionalRea
 from kvstore.client.dispatch.sections import Section, WriteSection
 from kvstore.client.dispatch.write_queue import WriteSession
 from kvstore.client.interrupts import is_interrupt
+from kvstore.client.sync.blocking_reads import BlockingReads
 from kvstore.client.sync.direct import DirectSockets, InDoubt, NotExecuted
 from kvstore.client.sync.waiters import green_library
 from kvstore.client.transport.retry import closed_error
@@ -65,6 +66,10 @@ class BlockingCalls:
         self._sockets = DirectSockets(core, background)
         self._sessions: dict[PartitionId, WriteSession] = {}
         """The idle session of each partition. A write takes its session out while it runs."""
+
+    def new_reads(self) -> BlockingReads:
+        """Returns the path for listings and reads of many keys, which shares the sockets."""
+        return BlockingReads(self._core, self._background, self._sockets, self._try_claim_sockets)
 
     def on_fork(self) -> None:
         """Abandons the connections and sessions in a forked child, since the parent owns them."""

@@ -25,7 +25,7 @@ from kvstore.client.interrupts import is_interrupt
 from kvstore.client.transport.channel import BATCH
 from kvstore.client.transport.fork import redirect_to_devnull
 from kvstore.client.transport.retry import RetryVerdict, classify_error
-from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.errors import KVStoreError
 from kvstore.generated.kvstore.v1 import kv_pb2
@@ -64,6 +64,9 @@ _REFUSED: Final = frozenset(
     )
 )
 """The statuses that mean a write was not applied. After any other, it may have been."""
+
+NodeResponse = tuple[NodeInfo, list[PartitionId], kv_pb2.BatchResponse]
+"""A node, the partitions about which it was asked, and its response."""
 
 
 class NotExecuted(Exception):
@@ -159,25 +162,56 @@ class DirectSockets:
         (dispatcher.writes if section.is_write else dispatcher.reads).hedges.calls += 1
         try:
             data = _call_blocking(connection, headers, request, timeout_s)
-            response = self._decode_response(dispatcher, data, partition)
+            response = self._decode_response(dispatcher, node, data, 1)
         except _FAILURES as problem:
             if is_interrupt(problem):
                 raise
             self._on_failure(dispatcher, node, problem)
             raise InDoubt(f"{node.node_id} ({node.address}): {problem}") from None
-        if response.delay_ms:
-            report = node.address, response.delay_ms, response.is_overloaded
-            self._background.call_soon(partial(dispatcher.health.record_delay, *report))
         status = response.statuses[0]
         if status in _REFUSED:
             raise NotExecuted
         if status != _OK:
             raise InDoubt(", ".join(response.details))
+        if response.indexes:
+            dispatcher.routing.raise_seen_index(partition, response.indexes[0])
         dispatcher.indexes.heard_s[partition] = connection.used_s
         if section.wants_receipt and response.terms and response.revisions and response.indexes:
             term, revision, index = response.terms[0], response.revisions[0], response.indexes[0]
             section.receipt = Receipt(node.node_id, partition, term, revision, index, section.level)
         return response.results[0]
+
+    def ask_leaders(
+        self, dispatcher: Dispatcher, kind: int, bodies: dict[PartitionId, bytes], timeout_s: float
+    ) -> list[NodeResponse]:
+        """Sends reads of `kind` to all their leaders at once, and blocks until each has responded.
+
+        Raises NotExecuted if a node refuses the call or cannot be reached, and InDoubt if a
+        response is missing after `timeout_s` or TIMEOUT_S.
+        """
+        timeout_s, responses = min(TIMEOUT_S, timeout_s), list[NodeResponse]()
+        deadline_s = time.monotonic() + timeout_s
+        requests = _requests_by_leader(dispatcher, kind, bodies)
+        connections = [self._connection_to(dispatcher, each[0]) for each in requests]
+        node = requests[0][0]
+        try:
+            for connection, (node, _, request) in zip(connections, requests, strict=True):
+                connection.deadline_s = deadline_s
+                connection.send(self._request_headers(connection, node), request, timeout_s)
+            for connection, (node, asked, _) in zip(connections, requests, strict=True):
+                data = connection.read_response(max(0.001, deadline_s - time.monotonic()))
+                response = self._decode_response(dispatcher, node, data, len(asked))
+                _record_indexes(dispatcher, asked, response, connection.used_s)
+                responses.append((node, asked, response))
+        except NoResponse:
+            raise NotExecuted from None
+        except _FAILURES as problem:
+            if is_interrupt(problem):
+                raise
+            self._on_failure(dispatcher, node, problem)
+            raise InDoubt(str(problem)) from None
+        dispatcher.reads.hedges.calls += len(requests)
+        return responses
 
     def _request_headers(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
         """Returns the encoded HTTP/2 headers of an RPC to `node`."""
@@ -188,19 +222,20 @@ class DirectSockets:
         return request_block(BATCH.path, connection.authority, _TIMEOUT_MS, more, connection.scheme)
 
     def _decode_response(
-        self, dispatcher: Dispatcher, data: bytes, partition: PartitionId
+        self, dispatcher: Dispatcher, node: NodeInfo, data: bytes, sections: int
     ) -> kv_pb2.BatchResponse:
-        """Decodes a response, and passes its cluster map and log index on to the dispatcher.
+        """Decodes a response, and passes its cluster map and delay on to the dispatcher.
 
         Raises one of _FAILURES if the response is malformed.
         """
         response = kv_pb2.BatchResponse.FromString(data)
         if response.HasField("map"):
             self._background.call_soon(partial(dispatcher.adopt_map, response.map))
-        if not len(response.statuses) == len(response.results) == 1:
-            raise ValueError(f"{len(response.statuses)} sections answered of 1")
-        if response.statuses[0] == _OK and response.indexes:
-            dispatcher.routing.raise_seen_index(partition, response.indexes[0])
+        if not len(response.statuses) == len(response.results) == sections:
+            raise ValueError(f"{len(response.statuses)} sections answered of {sections}")
+        if response.delay_ms:
+            report = node.address, response.delay_ms, response.is_overloaded, response.is_crowded
+            self._background.call_soon(partial(dispatcher.health.record_delay, *report))
         return response
 
     def _connection_to(self, dispatcher: Dispatcher, node: NodeInfo) -> BlockingConnection:
@@ -284,6 +319,40 @@ def _leader_of(dispatcher: Dispatcher, partition: PartitionId) -> NodeInfo | Non
     return (
         None if leader is None or not routing.seen_indexes[partition] else routing.nodes.get(leader)
     )
+
+
+def _requests_by_leader(
+    dispatcher: Dispatcher, kind: int, bodies: dict[PartitionId, bytes]
+) -> list[tuple[NodeInfo, list[PartitionId], bytes]]:
+    """Returns each leader of `bodies`, its partitions and its request. Raises NotExecuted."""
+    by_leader: dict[ReplicaId | None, list[PartitionId]] = {}
+    for partition in bodies:
+        by_leader.setdefault(dispatcher.health.leader_of(partition), []).append(partition)
+    requests, routing = [], dispatcher.routing
+    for leader, partitions in by_leader.items():
+        node = None if leader is None else routing.nodes.get(leader)
+        batch = batch_request(routing, kind, partitions, [bodies[each] for each in partitions])
+        request = batch.SerializeToString()
+        # With more nodes, connecting to one leader could close the connection to another.
+        if (
+            node is None
+            or len(request) >= REQUEST_BYTES_MAX
+            or len(routing.nodes) > _CONNECTIONS_MAX
+        ):
+            raise NotExecuted
+        requests.append((node, partitions, request))
+    return requests
+
+
+def _record_indexes(
+    dispatcher: Dispatcher, asked: list[PartitionId], response: kv_pb2.BatchResponse, sent_s: float
+) -> None:
+    for partition, status, index in zip(
+        asked, response.statuses[:], response.indexes[:], strict=False
+    ):
+        if status == _OK:
+            dispatcher.routing.raise_seen_index(partition, index)
+            dispatcher.indexes.heard_s[partition] = sent_s
 
 
 def _call_blocking(

@@ -11,6 +11,7 @@ from kvstore.client.lock.lock import LOCK_TTL_S
 from kvstore.client.scan.range_ops import (
     CountProgress,
     DeleteProgress,
+    no_progress,
 )
 from kvstore.client.sync.background import collected
 from kvstore.client.sync.coordination import SyncCampaign, SyncRegistration
@@ -184,8 +185,8 @@ class Client(ThreadedClient[V]):
         answered, from which state) to `receipts` for each request to a partition.
         """
         self._usage.read("get_many", keys)
-        return self._background.run(
-            self._client.get_many(
+        return self._run_read(
+            self._inline_client.get_many(
                 collected(keys), consistency=consistency, receipts=receipts, timeout_s=timeout_s
             ),
             timeout_s,
@@ -200,8 +201,8 @@ class Client(ThreadedClient[V]):
         timeout_s: float | None = None,
     ) -> ByKey[Record]:
         """Returns records (value, version, revisions and expiry); otherwise like `get_many`."""
-        return self._background.run(
-            self._client.get_many_records(
+        return self._run_read(
+            self._inline_client.get_many_records(
                 collected(keys), consistency=consistency, receipts=receipts, timeout_s=timeout_s
             ),
             timeout_s,
@@ -295,7 +296,7 @@ class Client(ThreadedClient[V]):
                 receipts=receipts,
                 timeout_s=timeout_s,
             ),
-            self._background.iterate,
+            self._iterate,
             self,
         )
 
@@ -335,7 +336,7 @@ class Client(ThreadedClient[V]):
                 receipts=receipts,
                 timeout_s=timeout_s,
             ),
-            self._background.iterate,
+            self._iterate,
             self,
         )
 
@@ -368,7 +369,7 @@ class Client(ThreadedClient[V]):
                 receipts=receipts,
                 timeout_s=timeout_s,
             ),
-            self._background.iterate,
+            self._iterate,
             self,
         )
 
@@ -384,7 +385,7 @@ class Client(ThreadedClient[V]):
         end: bytes | str | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
-        progress: CountProgress = lambda _counted: None,
+        progress: CountProgress = no_progress,
     ) -> int:
         """Returns the number of keys with start ≤ key < end that begin with `prefix`.
 
@@ -394,8 +395,8 @@ class Client(ThreadedClient[V]):
         page.
         """
         self._usage.range("count", prefix, start, end)
-        return self._background.run(
-            self._client.count(
+        return self._run_read(
+            self._inline_client.count(
                 prefix=prefix,
                 start=start,
                 end=end,

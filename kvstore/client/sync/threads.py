@@ -17,8 +17,9 @@ from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Level
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
 from kvstore.client.interrupts import is_interrupt
+from kvstore.client.scan.scan import AsyncScan
 from kvstore.client.sync.at_exit import closers
-from kvstore.client.sync.background import BackgroundLoop
+from kvstore.client.sync.background import BackgroundLoop, BlockingEntries
 from kvstore.client.sync.blocking_calls import BlockingCalls, NeedsEventLoop
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.transport import fork
@@ -98,7 +99,8 @@ class ThreadedClient(Generic[V]):
 
         None with metrics, traces or a near cache, which need the event loop.
         """
-        self._inline_client = _inline_copy(self._client, self._calls)
+        self._reads = self._calls and self._calls.new_reads()
+        self._inline_client = self._inline_copy(self._client)
         """A copy of `_client` that runs in the calling thread."""
         self._owner: ThreadedClient[Any] | None = None
         """The client whose connections and thread this one shares; None if it has its own."""
@@ -268,6 +270,16 @@ class ThreadedClient(Generic[V]):
                 raise InvariantViolation("a blocking call waits for the event loop")
         return self._background.run(job(self._client), timeout_s)
 
+    def _run_read(self, job: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+        """Runs `job`, a read of `_inline_client`, and starts it in this thread if possible."""
+        if self._calls is None:
+            return self._background.run(job, timeout_s)
+        reset_if_forked()
+        return self._background.start_here(job, timeout_s)
+
+    def _iterate(self, source: AsyncScan[T]) -> BlockingEntries[T]:
+        return self._background.iterate(source, self._reads)
+
     def _get_cached(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
         """Returns the cached value of `key` in a 1-tuple, or None on a miss. Never blocks."""
         client = self._client
@@ -278,11 +290,19 @@ class ThreadedClient(Generic[V]):
         entry = near.find_from_thread(client._full_key(key), consistency)
         return None if entry is None else (client._decode_value(key, entry[0]),)
 
+    def _inline_copy(self, client: AsyncClient[V]) -> AsyncClient[V]:
+        """Returns a copy of `client` whose small calls block in the calling thread."""
+        inline = copy(client)
+        if self._calls is not None:
+            inline._key_calls, inline._thread_reads = self._calls, self._reads
+        return inline
+
     def _derive(self, client: AsyncClient[Any]) -> Any:
         """Returns a Client that wraps `client` and shares this one's connections and thread."""
         view = object.__new__(type(self))
         view._client, view._background, view._owner = client, self._background, self
-        view._calls, view._inline_client = self._calls, _inline_copy(client, self._calls)
+        view._calls, view._reads = self._calls, self._reads
+        view._inline_client = self._inline_copy(client)
         view._usage = client._usage.switched(is_on=True)
         return view
 
@@ -293,14 +313,6 @@ def connect_like(client: ThreadedClient[Any], model: AsyncClient[Any]) -> None:
     The blocking sockets of `client` go wherever its dispatcher has connected.
     """
     client._client._core.make_dispatcher = model._core.make_dispatcher
-
-
-def _inline_copy(client: AsyncClient[V], calls: BlockingCalls | None) -> AsyncClient[V]:
-    """Returns a copy of `client` whose single-key operations block in the calling thread."""
-    inline = copy(client)
-    if calls is not None:
-        inline._key_calls = calls
-    return inline
 
 
 class _Closer:

@@ -6,19 +6,10 @@ that needs more calls `leave`, and continues on the event loop.
 
 from __future__ import annotations
 
-from collections.abc import Generator
-
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.key_calls import KeyDispatcher
+from kvstore.client.waits import SwitchToEventLoop
 from kvstore.net.native import thread_id
-
-
-class SwitchToEventLoop:
-    """Awaiting this suspends a step that `BackgroundLoop.start_here` runs in the calling thread.
-    The step resumes on the thread of the event loop."""
-
-    def __await__(self) -> Generator[None, None, None]:
-        yield
 
 
 class CallingThread:

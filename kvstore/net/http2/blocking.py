@@ -122,11 +122,11 @@ class BlockingConnection:
 
         Raises OSError if the connection ends or times out, and NoResponse if the call fails.
         """
-        self._send(header_block, message, timeout_s)
-        return self._read_response()
+        self.send(header_block, message, timeout_s)
+        return self.read_response()
 
-    def _send(self, header_block: bytes, message: bytes, timeout_s: float) -> None:
-        """Sends the request headers `header_block` and `message` on a new stream. `_read_response`
+    def send(self, header_block: bytes, message: bytes, timeout_s: float) -> None:
+        """Sends the request headers `header_block` and `message` on a new stream. `read_response`
         reads the response."""
         self.is_usable = False
         self._stream += 2
@@ -144,8 +144,13 @@ class BlockingConnection:
         self._socket.settimeout(timeout_s)
         self._socket.sendall(b"".join(parts))
 
-    def _read_response(self) -> bytes:
-        """Waits for the response to the last request sent. Raises OSError or NoResponse."""
+    def read_response(self, timeout_s: float = 0.0) -> bytes:
+        """Waits for the response to the last request sent. Raises OSError or NoResponse.
+
+        A `timeout_s` replaces that of `send`.
+        """
+        if timeout_s:
+            self._socket.settimeout(timeout_s)
         response = trailers = b""
         while True:
             kind, flags, stream, payload = self._read_frame()

@@ -28,7 +28,7 @@ from kvstore import (
 from kvstore.client.sync import background as background_module
 from kvstore.client.sync import handover
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
-from kvstore.cluster.levels import LARGE_TRANSACTIONS
+from kvstore.cluster.levels import LEVEL
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
@@ -41,6 +41,7 @@ pytestmark = [
 ]
 
 KEYS = [b"scan/%d" % number for number in range(5)]
+SCANS: list[Any] = []
 
 
 def interrupted_at(
@@ -84,12 +85,18 @@ def call_with_timeout(call: Callable[[], Any]) -> Any:
 
 @pytest.fixture
 def kv(background: BackgroundCluster) -> Iterator[Client]:
-    background.cluster.level = LARGE_TRANSACTIONS  # transactions start in the calling thread
+    background.cluster.level = LEVEL  # transactions and listings start in the calling thread
     with Client(background.cluster.endpoints, timeout_s=15) as kv:
         for _ in range(WARM_UP_CALLS):
             kv.put_many(dict.fromkeys(KEYS, "1"))
             kv.put("{t}a", "0")
         yield kv
+
+
+def kept(scan: Any) -> Any:
+    """Keeps `scan` alive, because Python would ignore an exception in its finalizers."""
+    SCANS.append(scan)
+    return scan
 
 
 def can_claim_sockets(kv: Client) -> bool:
@@ -106,10 +113,11 @@ def can_claim_sockets(kv: Client) -> bool:
         lambda kv: kv.get("{t}a"),
         lambda kv: kv.put("{t}c", "1"),
         lambda kv: kv.get("{t}a", consistency="session"),
-        lambda kv: kv.get_many(KEYS),
+        lambda kv: kv.get_many(KEYS[:2]),
+        lambda kv: list(kept(kv.scan(prefix="scan/1"))),
         lambda kv: kv.run(lambda txn: txn.increment("{t}n")),
     ],
-    ids=["get", "put", "session get", "get_many", "run"],
+    ids=["get", "put", "session get", "get_many", "scan", "run"],
 )
 def test_the_next_call_succeeds_after_an_interrupt_at_any_step(
     kv: Client, call: Any, monkeypatch: pytest.MonkeyPatch
@@ -126,10 +134,11 @@ def test_the_next_call_succeeds_after_an_interrupt_at_any_step(
     [
         lambda kv: kv.get("{t}a"),
         lambda kv: kv.put("{t}c", 1),
-        lambda kv: kv.get_many(KEYS),
+        lambda kv: kv.get_many(KEYS[:1]),
+        lambda kv: list(kept(kv.scan(prefix="scan/1"))),
         lambda kv: kv.run(lambda txn: txn.put("{t}n", txn.get("{t}a"))),
     ],
-    ids=["get", "put", "get_many", "run"],
+    ids=["get", "put", "get_many", "scan", "run"],
 )
 def test_an_exception_of_a_signal_handler_is_never_taken_for_an_error_of_the_client(
     kv: Client, call: Any, kind: type[Exception]

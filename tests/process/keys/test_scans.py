@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from kvstore import AsyncClient, LocalCluster
+from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.errors import ScanExpired, Unavailable
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -69,3 +69,17 @@ async def test_after_a_node_dies_a_cursor_resumes_and_a_consistent_scan_may_expi
     finally:
         cluster.start("n2")
     assert await kv.count(prefix=b"scans/") == 0
+
+
+def test_a_thread_reads_what_another_client_has_just_written(cluster: LocalCluster) -> None:
+    with (
+        Client(cluster.endpoints, timeout_s=20) as writer,
+        Client(cluster.endpoints, timeout_s=20) as reader,
+    ):
+        written = {}
+        for number in range(30):
+            written[key := b"thread/%02d" % number] = VALUE
+            writer.put(key, VALUE)
+            assert list(reader.scan(prefix="thread/")) == list(written.items())
+            assert reader.count(prefix="thread/") == len(written)
+            assert reader.get_many(written) == written
