@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -14,14 +14,6 @@ T = TypeVar("T")
 
 class WaitEnded(Exception):
     """The object that a task was waiting for has been closed."""
-
-
-class SwitchToEventLoop:
-    """Awaiting this suspends a step that `BackgroundLoop.start_here` runs in the calling thread.
-    The step resumes on the thread of the event loop."""
-
-    def __await__(self) -> Generator[None, None, None]:
-        yield
 
 
 class Waits:

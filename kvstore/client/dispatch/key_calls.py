@@ -5,7 +5,7 @@ The protocols have a module of their own, which is not compiled: mypyc would tur
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Generator, Iterable
 from typing import Any, Protocol
 
 from kvstore.client.consistency import Level, Receipt
@@ -13,6 +13,14 @@ from kvstore.client.dispatch.cluster_view import ClusterView
 from kvstore.client.dispatch.read_sections import FreshnessBound
 from kvstore.client.dispatch.sections import Section
 from kvstore.cluster.ids import PartitionId
+
+
+class SwitchToEventLoop:
+    """Awaiting this suspends a step that `BackgroundLoop.start_here` runs in the calling thread.
+    The step resumes on the thread of the event loop."""
+
+    def __await__(self) -> Generator[None, None, None]:
+        yield
 
 
 class KeyDispatcher(Protocol):

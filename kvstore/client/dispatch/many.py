@@ -14,13 +14,12 @@ from typing import Any, Final, TypeVar
 
 from kvstore.client.consistency import checked_receipts
 from kvstore.client.dispatch.core import ClientCore
-from kvstore.client.dispatch.key_calls import ReadCache
+from kvstore.client.dispatch.key_calls import ReadCache, SwitchToEventLoop
 from kvstore.client.dispatch.levels import fresh_limits, require_versioned_rules
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.client.dispatch.read_sections import ReceiptReads, read_section_for
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES
 from kvstore.client.values import ByKey
-from kvstore.client.waits import SwitchToEventLoop
 from kvstore.codec.change import Action, Fence, Mutation
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits

@@ -19,6 +19,7 @@ from typing import Any, Final, TypeVar
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.key_calls import SwitchToEventLoop
 from kvstore.client.dispatch.many import encoded_delete, submit_each
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.lock_records import without_locks
@@ -29,7 +30,6 @@ from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan, next_entries, only_key
 from kvstore.client.scan.scan_part import LivePageSource, PageSource, discard
 from kvstore.client.scan.thread_reads import ThreadReads
-from kvstore.client.waits import SwitchToEventLoop
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.change import Fence
 from kvstore.codec.scan import Page, Scan

@@ -99,7 +99,7 @@ class ThreadedClient(Generic[V]):
 
         None with metrics, traces or a near cache, which need the event loop.
         """
-        self._reads = self._calls and self._calls.new_reads()
+        self._reads = None if self._calls is None else self._calls.new_reads()
         self._inline_client = self._inline_copy(self._client)
         """A copy of `_client` that runs in the calling thread."""
         self._owner: ThreadedClient[Any] | None = None

@@ -7,8 +7,7 @@ that needs more calls `leave`, and continues on the event loop.
 from __future__ import annotations
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.key_calls import KeyDispatcher
-from kvstore.client.waits import SwitchToEventLoop
+from kvstore.client.dispatch.key_calls import KeyDispatcher, SwitchToEventLoop
 from kvstore.net.native import thread_id
 
 
