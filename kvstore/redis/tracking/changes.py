@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Iterable, Mapping
+from contextlib import aclosing
 from typing import Final
 
 from kvstore import AsyncWatch, ChangeKind, KVStoreError, Outcome, PermissionDenied, Unauthenticated
@@ -159,9 +160,10 @@ class UserTracking:
 
     async def _follow(self, keys: KeyRange, started: asyncio.Future[None]) -> None:
         while True:
-            pause_s, client = self._check_s, self._store.client
+            pause_s = self._check_s
+            watch = self._store.client.watch(start=keys[0], end=keys[1], keys_only=True)
             try:
-                async with client.watch(start=keys[0], end=keys[1], keys_only=True) as watch:
+                async with aclosing(watch), watch:  # closes it even if its start is cancelled
                     self._current.add(keys)
                     self.table.settle_missed(includes_broadcasts=True)
                     started.cancel()
