@@ -13,7 +13,7 @@ from kvstore.redis.tracking.options import TrackingOptions
 
 TABLE_BYTES_MAX: Final = 128 << 20
 """The limit on the memory for the tracked keys of all users of a gateway."""
-ENTRY_BYTES: Final = 400
+ENTRY_BYTES: Final = 512
 """The memory that a connection needs to track a key, without the key itself."""
 _EVICTED_AT_ONCE: Final = 256
 
