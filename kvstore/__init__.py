@@ -74,6 +74,7 @@ if TYPE_CHECKING:
         TransactionConflict,
         Unauthenticated,
         Unavailable,
+        UndecodableValue,
         UsageWarning,
     )
     from kvstore.local import LocalCluster
@@ -91,6 +92,9 @@ if TYPE_CHECKING:
     )
     from kvstore.operations.arguments import UNSET, Unset
     from kvstore.security.tls import Tls
+
+__version__: str
+"""The installed release, such as "0.13.0"."""
 
 __all__ = [
     "UNSET",
@@ -176,6 +180,7 @@ __all__ = [
     "Unauthenticated",
     "Unavailable",
     "Undecodable",
+    "UndecodableValue",
     "Unset",
     "UsageWarning",
 ]
@@ -220,6 +225,10 @@ _EXPORTS_BY_MODULE: Final = {
 
 
 def __getattr__(name: str) -> Any:
+    if name == "__version__":
+        from importlib.metadata import version  # noqa: PLC0415 - slow to import
+
+        return version("kvstore")
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module  # noqa: PLC0415 - keeps CLI startup fast

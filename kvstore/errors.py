@@ -3,6 +3,7 @@
 ```
 KVStoreError
 ├── InvalidArgument        the call breaks a rule or a limit            exit 5 / usage 2
+│   └── UndecodableValue   the codec cannot decode a stored value
 ├── Unauthenticated        credentials are missing or invalid           exit 5
 ├── PermissionDenied       the user's roles do not allow the call       exit 5
 ├── ReadOnly               the key has a read-only prefix               exit 5
@@ -69,6 +70,7 @@ __all__ = [
     "TransactionConflict",
     "Unauthenticated",
     "Unavailable",
+    "UndecodableValue",
     "UsageWarning",
 ]
 
@@ -109,6 +111,15 @@ class InvalidArgument(KVStoreError, ValueError):
 
 class ValueTooLarge(InvalidArgument):
     """A refusal that a higher limit on values would have avoided."""
+
+
+class UndecodableValue(InvalidArgument):
+    """The client's codec cannot decode a stored value. The data is at fault, and not the caller."""
+
+    def __init__(self, message: str, key: bytes | None = None) -> None:
+        super().__init__(message)
+        self.key = key
+        """The key without the prefix of the client or view that read it; None after `decode`."""
 
 
 class Unauthenticated(KVStoreError):
@@ -168,17 +179,23 @@ class ResourceExhausted(KVStoreError):
 class ConditionFailed(KVStoreError):
     """The condition of a write does not hold. Nothing was applied."""
 
-    def __init__(self, message: str, revision: int = 0) -> None:
+    def __init__(self, message: str, revision: int = 0, key: bytes | None = None) -> None:
         super().__init__(message)
         self.revision = revision
         """The key's current revision, or 0 if the key does not exist."""
+        self.key = key
+        """The key whose condition does not hold, without the prefix of the client. In a
+        transaction, that is the client that began it. None if the key is unknown, as when `then`
+        and `otherwise` have conditional writes of different keys at the same position."""
 
 
-def condition_failed(what: str, revision: int) -> ConditionFailed:
-    """Returns the error for a failed condition on `what`, whose key is at `revision`."""
+def condition_failed(key: bytes | None, revision: int, what: str = "") -> ConditionFailed:
+    """Returns the error for a failed condition on `key`, which is at `revision`. The message names
+    `what`, or else the key."""
+    what = what or f"key {key!r}"
     now = f"has revision {revision}" if revision else "does not exist"
     return ConditionFailed(
-        f"{what}: the condition does not hold, the key {now}; nothing was changed", revision
+        f"{what}: the condition does not hold, the key {now}; nothing was changed", revision, key
     )
 
 

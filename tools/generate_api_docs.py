@@ -76,7 +76,8 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         "Errors",
         "All but UsageWarning derive from KVStoreError.",
         (
-            *("KVStoreError", "Outcome", "InvalidArgument", "Unavailable", "DeadlineExceeded"),
+            *("KVStoreError", "Outcome", "InvalidArgument", "UndecodableValue"),
+            *("Unavailable", "DeadlineExceeded"),
             *("OutcomeUnknown", "SessionExpired", "ScanExpired", "HistoryGone", "ClusterReplaced"),
             *("Unauthenticated", "PermissionDenied", "TransactionConflict", "SnapshotExpired"),
             *("ResourceExhausted", "ConditionFailed", "Fenced", "NotANumber", "ReadOnly"),
@@ -193,6 +194,7 @@ ALIASES: Final = {
     "Until": '`"exists"`, `"gone"` or `"changed"`',
     "HotBy": '`"reads"`, `"writes"` or `"bytes"`',
     "ShapeChange": "one of the words that `reshape` lists",
+    "AnyClient[T]": "an `AsyncClient[T]` or a `Client[T]`",
     "CountProgress, DeleteProgress": "a function that takes the number of keys so far",
     "ScrubProgress": "a function that takes the number of finished groups, and their total",
     "BackupEvent": "the start of a partition, a chunk of its rows, a restart or its end",

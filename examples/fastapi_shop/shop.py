@@ -30,17 +30,13 @@ class Settings(BaseModel):
     order_count_max: int = 10
 
 
-PRODUCTS = Codec[Product](Product.model_dump_json, Product.model_validate_json)
-ORDERS = Codec[Order](Order.model_dump_json, Order.model_validate_json)
-SETTINGS = Codec[Settings](Settings.model_dump_json, Settings.model_validate_json)
-
-
 @dataclass
 class Store:
     """One process's client, and its views of the shop's keys."""
 
     kv: AsyncClient
     products: AsyncClient[Product]
+    orders: AsyncClient[Order]
     config: AsyncLive[Settings]
 
 
@@ -49,8 +45,10 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     """Connects to the cluster that KVSTORE_ENDPOINTS names, and follows the settings."""
     async with AsyncClient.from_env() as client:
         kv = client.prefixed("shop/")
-        async with kv.prefixed("config/").with_codec(SETTINGS).live() as config:
-            app.state.store = Store(kv, kv.prefixed("product/").with_codec(PRODUCTS), config)
+        products = kv.prefixed("product/").with_codec(Codec.of(Product))
+        orders = kv.prefixed("order/").with_codec(Codec.of(Order))
+        async with kv.prefixed("config/").with_codec(Codec.of(Settings)).live() as config:
+            app.state.store = Store(kv, products, orders, config)
             yield
 
 
@@ -86,8 +84,7 @@ async def place_order(order_id: str, order: Order, store: ShopStore) -> Order:
         raise HTTPException(422, f"order at most {settings.order_count_max}")
 
     async def place(txn: AsyncTransaction) -> Order:
-        orders = txn.prefixed("order/").with_codec(ORDERS)
-        products = txn.prefixed("product/").with_codec(PRODUCTS)
+        orders, products = txn.using(store.orders), txn.using(store.products)
         if (placed := await orders.get(order_id)) is not None:
             return placed
         product = await products.get(order.product)

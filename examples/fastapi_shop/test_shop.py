@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from fastapi.testclient import TestClient
-from shop import SETTINGS, Settings, app
+from shop import Settings, app
 
-from kvstore import Client, LocalCluster
+from kvstore import Client, Codec, LocalCluster
 
 pytestmark = pytest.mark.filterwarnings("error::kvstore.UsageWarning")
 
@@ -55,7 +55,8 @@ def test_a_repeated_order_counts_once_although_a_leader_dies(
 def test_new_settings_apply_without_a_restart(shop: TestClient, kvstore_client: Client) -> None:
     """The service learns of the change a moment after the put."""
     assert order(shop, 1, count=5) == 409
-    kvstore_client.with_codec(SETTINGS).put("shop/config/settings", Settings(order_count_max=2))
+    config = kvstore_client.with_codec(Codec.of(Settings))
+    config.put("shop/config/settings", Settings(order_count_max=2))
     deadline_s = time.monotonic() + 30
     while order(shop, 1, count=5) != 422:
         assert time.monotonic() < deadline_s

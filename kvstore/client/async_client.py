@@ -527,7 +527,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         key waits for that revision, and reports 0 if the client could not learn it.
 
         The call raises TransactionConflict if conflicts persist until the timeout. If you pass a
-        list as `receipts`, it appends one Receipt per partition.
+        list as `receipts`, it appends one Receipt per partition. For a `with` block, use `begin`.
         """
         self._usage.operations("transaction", then, otherwise)
         fence = checked_fence(fence)

@@ -171,7 +171,7 @@ class AsyncReader(ClientBase[V]):
         By default the read is linearizable: it sees every write that was acknowledged before it
         began. `consistency` selects a weaker level.
         """
-        if self._usage.held:
+        if self._usage.held or self._usage.attempts:
             self._usage.read("get", (key,))
         if consistency is _LINEARIZABLE:
             # Inlines `_read` to save a coroutine, because this is the most frequent call.
@@ -200,6 +200,7 @@ class AsyncReader(ClientBase[V]):
         timeout_s: float | None = None,
     ) -> bool:
         """Returns whether `key` exists. The read costs and guarantees the same as a `get`."""
+        self._usage.note_reads((key,))
         return await self._read(key, consistency, timeout_s) is not None
 
     async def get_record(
@@ -210,6 +211,7 @@ class AsyncReader(ClientBase[V]):
         timeout_s: float | None = None,
     ) -> Record | None:
         """Returns the value of `key` with its version, revisions and expiry, or None."""
+        self._usage.note_reads((key,))
         record = await self._read(key, consistency, timeout_s)
         return None if record is None else record_of(key, record)
 
@@ -320,6 +322,7 @@ class AsyncReader(ClientBase[V]):
         timeout_s: float | None = None,
     ) -> ByKey[Record]:
         """Returns records (value, version, revisions and expiry); otherwise like `get_many`."""
+        self._usage.note_reads(keys)
         found = await self._get_each(keys, consistency, receipts, timeout_s)
         return ByKey({key: record_of(key, record) for key, record in found.items()})
 
@@ -413,11 +416,12 @@ class AsyncReader(ClientBase[V]):
         ScanExpired if a partition's leader changes, after a pause of ten minutes, or if the program
         blocks the event loop for 30 s.
 
-        The scan's `cursor` is its current position. Pass it as `cursor` to resume from there, with
-        any client of the cluster. Also pass the same range, so that a cursor of another range is
-        refused. If you leave the loop early, close the scan (`contextlib.aclosing`) to release
-        prefetched pages. The call appends a receipt (which node answered, from which state) to
-        `receipts` for each page; you may clear the list at any time.
+        The scan's `cursor` is its current position, and `next_cursor()` returns None instead if no
+        entry follows. Pass either as `cursor` to resume from there, with any client of the cluster.
+        Also pass the same range, so that a cursor of another range is refused. If you leave the
+        loop early, close the scan (`contextlib.aclosing`) to release prefetched pages. The call
+        appends a receipt (which node answered, from which state) to `receipts` for each page; you
+        may clear the list at any time.
         """
         self._usage.range("scan", prefix, start, end)
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)

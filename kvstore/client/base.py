@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Generic, Self, cast
+from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
 
 from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.dispatcher import Dispatcher
@@ -16,6 +16,15 @@ from kvstore.client.usage import UsageChecks, missing_client_call
 from kvstore.client.values import Codec, V, value_of
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import UNSET, Unset, as_bytes
+
+T = TypeVar("T")
+
+
+class AnyClient(Protocol[T]):
+    """An AsyncClient or a Client, whose values have the type T."""
+
+    def _as_base(self) -> ClientBase[T]:
+        """Returns the object that has the client's prefix and codec."""
 
 
 class ClientBase(Generic[V]):
@@ -46,6 +55,10 @@ class ClientBase(Generic[V]):
 
         def __getattr__(self, name):
             raise missing_client_call(self, name)
+
+    def _as_base(self) -> ClientBase[V]:
+        """Implements `AnyClient._as_base`."""
+        return self
 
     def _prefixed(self, prefix: bytes | str) -> Self:
         """Returns a view of this client with a longer prefix."""

@@ -17,6 +17,7 @@ import sys
 import threading
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
 
 from kvstore.codec.scan import prefix_end
@@ -39,11 +40,24 @@ _CONFLICTS_WITH_RUN: Final = (
     " causes a conflict, and is applied again with each attempt. Write through the function's"
     " `txn`, or after the transaction. To provoke a conflict, use another client"
 )
+_READ_OUTSIDE: Final = (
+    "the function writes this key through `txn`, but has read it only through the client. The"
+    " commit does not check that read, so concurrent updates get lost. Read through `txn`, or"
+    " through `txn.using(client)` for a client with another prefix or codec"
+)
+OUTSIDE_READS_MAX: Final = 1024
+"""The most keys that an attempt remembers for that warning."""
 _CONTAINERS: Final[tuple[Any, ...]] = (list, tuple, set, frozenset, dict, type({}.keys()))
 
 
 class RunningAttempt(Protocol):
     """An attempt of `run`, while the user's function is running."""
+
+    outside_reads: dict[bytes, None]
+    """The prefixed keys that the function has read outside the transaction."""
+
+    def overwrites_unchecked(self, key: bytes) -> bool:
+        """Returns whether the commit replaces or deletes `key`, even if it has changed."""
 
     def has_read(self, key: bytes) -> bool:
         """Returns whether a write of the prefixed `key` would make the attempt conflict."""
@@ -106,11 +120,30 @@ class UsageChecks:
         return UsageChecks(self._in_use, self._prefix, is_on=is_on)
 
     def read(self, call: str, keys: object) -> None:
-        """Checks a read of the values of `keys`."""
+        """Checks a read of the values of `keys`, outside a transaction."""
+        if self.held:
+            self.values(call, keys)
+        if self.attempts:
+            self.note_reads(keys)
+
+    def values(self, call: str, keys: object) -> None:
+        """Checks that the values of `keys` are data."""
         for key in _listed(keys) if self.held else ():
             held = self.held.get(self._full_key(key))
             if held is not None and held.is_lock:
                 warn(call, key, _IS_A_LOCK)
+
+    def note_reads(self, keys: object) -> None:
+        """Remembers that the caller, if it is the function of `run`, reads `keys`."""
+        for attempt in self.attempts.get(current_caller(), ()) if self.attempts else ():
+            room = OUTSIDE_READS_MAX - len(attempt.outside_reads)
+            attempt.outside_reads |= dict.fromkeys(map(self._full_key, islice(_listed(keys), room)))
+
+    def finished_function(self, attempt: RunningAttempt) -> None:
+        """Checks the writes of `attempt` before the commit. A lock may protect any read."""
+        for key in attempt.outside_reads:
+            if attempt.overwrites_unchecked(key) and not self._in_use.locks():
+                warn("run", key.removeprefix(self._prefix), _READ_OUTSIDE)
 
     def write(
         self,

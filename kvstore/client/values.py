@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, o
 from kvstore.client.interrupts import is_interrupt
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.record import Record, decode_record, record_value
-from kvstore.errors import CorruptionError, InvalidArgument
+from kvstore.errors import CorruptionError, InvalidArgument, UndecodableValue
 
 D = TypeVar("D")
 T = TypeVar("T")
@@ -38,7 +38,7 @@ class Undecodable:
 class Codec(Generic[T]):
     """Converts values to and from stored bytes. Pass it to `with_codec` of a client.
 
-    For example, `Codec(Order.model_dump_json, Order.model_validate_json)` stores a pydantic model.
+    `Codec.of(Order)` stores instances of a class, and `Codec(encode, decode)` anything else.
     Equal values should encode to equal bytes, because `if_value` compares the bytes.
     """
 
@@ -49,6 +49,32 @@ class Codec(Generic[T]):
     """Stores str as UTF-8."""
     JSON: ClassVar[Codec[Any]]
     """Stores dicts, lists, str, numbers, True, False and None as JSON."""
+
+    @staticmethod
+    def of(kind: type[D]) -> Codec[D]:
+        """Returns a codec that stores values of `kind` as JSON, and validates them with pydantic.
+
+        `kind` is a pydantic model, a dataclass, a TypedDict, or a container such as `list[Order]`.
+        Fields may be datetimes, UUIDs, decimals, and other types that pydantic knows. On Python
+        3.11, import TypedDict from typing_extensions. Writing a value that could not be read back
+        raises InvalidArgument. Pydantic masks a `SecretStr`, so do not store one this way.
+        """
+        from pydantic import PydanticUserError, TypeAdapter  # noqa: PLC0415 - slow to import
+
+        try:
+            adapter = TypeAdapter(kind)
+        except PydanticUserError as problem:
+            raise InvalidArgument(f"{kind!r} cannot be stored: {problem.message}") from problem
+
+        def decode(data: bytes) -> D:
+            return adapter.validate_json(data, by_name=True)
+
+        def encode(value: D) -> bytes:
+            data = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
+            decode(data)  # Python does not check the fields of a dataclass or TypedDict
+            return data
+
+        return Codec(encode, decode)
 
     def encoded(self, name: str, value: T) -> bytes:
         """Returns the bytes to store for `value`. Raises InvalidArgument if encoding fails."""
@@ -61,18 +87,19 @@ class Codec(Generic[T]):
             raise InvalidArgument(f"{name} cannot be encoded: {problem}") from problem
 
     def value_of(self, key: bytes | str, record: bytes) -> T:
-        """Returns the decoded value of a stored record. Raises InvalidArgument if that fails."""
+        """Returns the decoded value of a stored record. Raises UndecodableValue if that fails."""
         return self.decoded(key, value_of(key, record))
 
     def decoded(self, key: bytes | str | None, data: bytes) -> T:
-        """Returns the value that `data` encodes. Raises InvalidArgument if decoding fails."""
+        """Returns the value that `data` encodes. Raises UndecodableValue if decoding fails."""
         try:
             return self.decode(data)
         except Exception as problem:  # a codec may raise anything
             if is_interrupt(problem):
                 raise
             value = "the value" if key is None else f"the value of key {key!r}"
-            raise InvalidArgument(f"{value} was not stored by this codec: {problem}") from problem
+            message = f"{value} was not stored by this codec: {problem}"
+            raise UndecodableValue(message, key_bytes(key)) from problem
 
     def lenient(self) -> Codec[T | Undecodable]:
         """Returns a codec that yields an Undecodable for a bad value, instead of raising an error.

@@ -184,6 +184,11 @@ class Mutation:
         self.fence = fence
         self.keeps_ttl = keeps_ttl
 
+    @property
+    def is_conditional(self) -> bool:
+        """Whether the change requires the key to be absent, or to have a revision or a value."""
+        return self.if_absent or self.if_revision is not None or self.if_value is not None
+
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class ChangeResult:

@@ -361,7 +361,7 @@ def result_of(operation: Write[R], revision: int, extra: bytes | None) -> R:
     try:
         result = decode_change_result(extra)
         if result.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
-            raise rejection_error(f"key {as_bytes('key', operation.key)!r}", result)
+            raise rejection_error(as_bytes("key", operation.key), result)
         return operation._result(revision, result)
     except CodecError as problem:
         raise undecodable_error(as_bytes("key", operation.key), problem) from problem
@@ -389,13 +389,13 @@ def undecodable_error(key: bytes, problem: CodecError) -> OutcomeUnknown:
     )
 
 
-def rejection_error(what: str, result: ChangeResult) -> KVStoreError:
-    """Returns the exception for a write that its partition rejected with `result`. `what` names
-    the key or operation in the message."""
-    number = result.number
+def rejection_error(key: bytes | None, result: ChangeResult, what: str = "") -> KVStoreError:
+    """Returns the exception for a write of `key` that its partition rejected with `result`. The
+    message names `what`, or else the key."""
+    what, number = what or f"key {key!r}", result.number
     match result.status:
         case ChangeStatus.CONDITION_FAILED | ChangeStatus.ABSENT:
-            return condition_failed(what, number)
+            return condition_failed(key, number, what)
         case ChangeStatus.NOT_A_NUMBER:
             return NotANumber(
                 f"{what}: the value is not a 64-bit decimal number; nothing was changed"

@@ -190,6 +190,18 @@ def encode_operation(
     return kind, key, argument
 
 
+def _conditional_key_at(position: int, *branches: Sequence[Operation]) -> bytes | None:
+    """Returns the key of the write with a condition at `position`. A node does not say which
+    branch has failed, so this returns None if the branches have such writes of different keys."""
+    keys = {
+        as_bytes("key", each.key)
+        for branch in branches
+        for each in branch[position : position + 1]
+        if not isinstance(each, Get) and to_mutation(each).is_conditional
+    }
+    return keys.pop() if len(keys) == 1 else None
+
+
 def transaction_result(
     key: bytes, encoded: bytes, then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> TransactionResult:
@@ -198,8 +210,9 @@ def transaction_result(
         outcome = decode_branch_result(encoded)
         if outcome.branch is Branch.FAILED:
             raise rejection_error(
-                f"operation {outcome.position} of the transaction",
+                _conditional_key_at(outcome.position, then, otherwise),
                 decode_change_result(outcome.body),
+                f"operation {outcome.position} of the transaction",
             )
         succeeded = outcome.branch is Branch.THEN
         operations = then if succeeded else otherwise

@@ -50,7 +50,9 @@ ON_THE_MODEL = [
 
 
 def _compiled(block: str) -> CodeType:
-    code = compile(block, "example", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    code = compile(
+        block, "example", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True
+    )
     assert isinstance(code, CodeType)
     return code
 

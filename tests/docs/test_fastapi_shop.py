@@ -12,18 +12,21 @@ import pytest
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples" / "fastapi_shop"
 TYPED_PROGRAM = """
-from shop import PRODUCTS, Product
+from shop import Product
 
-from kvstore import AsyncClient, Client, Put
+from kvstore import AsyncClient, Client, Codec, Put
 
 async def main(kv: Client, async_kv: AsyncClient) -> Product:
-    products = kv.with_codec(PRODUCTS)
+    products = kv.with_codec(Codec.of(Product))
     kv.put("k", "new", if_value=kv.get("k"))  # rejected
     await async_kv.delete("k", if_value=await async_kv.get("k"))  # rejected
     products.put("k", Product(), if_value=products.get("k"))  # rejected
     Put("k", "new", if_revision=None)  # rejected
     kv.delete_range(start="log/", end=kv.get("cut-off"))  # rejected
     products.update("k", lambda old: Product(stock=old.stock + 1))  # rejected
+    products.put("k", 7)  # rejected
+    kv.run(lambda txn: txn.using(products).put("k", Product()))
+    kv.run(lambda txn: txn.using(products).put("k", 7))  # rejected
     with products.live() as live, products.register("k", Product()) as registration:
         registration.update(live["k"])
     return products.decode(products.wait_for("k"))

@@ -190,7 +190,7 @@ def _decode_write_result(key: bytes, result: bytes) -> tuple[int, RecordTuple | 
     extra = next(wire.decode_list(result[wire.RESULT.size :])) or b""
     status, number, has_record = wire.OPERATION_RESULT.unpack_from(extra)
     if status == wire.CONDITION_FAILED:
-        raise condition_failed(f"key {key!r}", number)
+        raise condition_failed(key, number)
     if status not in (wire.DONE, wire.ABSENT):
         raise _Refused("a transaction may hold the key")
     return revision, wire.decode_record(extra[wire.OPERATION_RESULT.size :]) if has_record else None

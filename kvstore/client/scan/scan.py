@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 from asyncio import Future, TimerHandle
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -48,7 +49,7 @@ from kvstore.client.waits import WaitEnded, Waits
 from kvstore.codec.record import HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.scan import Page, Scan, ViewAction, limit_per_partition
 from kvstore.codec.tokens import Cursor, encode_cursor
-from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
+from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired, UndecodableValue
 from kvstore.operations.arguments import checked_flag
 
 T = TypeVar("T")
@@ -91,6 +92,8 @@ class ScanMerger:
         self._is_pinned = False
         """Whether the snapshots stay open after this scan ends, for another scan to resume."""
         self.is_over = False
+        self.has_reached_end = False
+        """Whether the range is known to have no key after `last`."""
         self.was_interrupted = False
         """Whether a cancellation or an error has ended the scan early."""
         self._yielded = 0
@@ -105,6 +108,14 @@ class ScanMerger:
     def cursor(self, last: bytes | None) -> str:
         """Returns the cursor that resumes after the key `last`."""
         return self._encode_cursor(last, 0, {})
+
+    def probe_after(self, last: bytes | None) -> tuple[ScanRange, Cursor, PageSource]:
+        """Returns the arguments of a scan for the first entry after the key `last`."""
+        since = replace(self._since, cluster_id=self._cluster_id, last=last, view=0, revisions={})
+        pages = copy(self._pages)
+        if isinstance(pages, LivePageSource):
+            pages.earlier = None
+        return replace(self._range, limit=1), since, pages
 
     def _encode_cursor(self, last: bytes | None, view: int, revisions: dict[int, int]) -> str:
         since = replace(self._since, cluster_id=self._cluster_id)
@@ -151,6 +162,7 @@ class ScanMerger:
                             return
                 rows.clear()  # before further pages arrive
                 rows = await merger.next_rows()
+            self.has_reached_end = limit != 0
         except WaitEnded:
             return
         except asyncio.CancelledError:
@@ -224,6 +236,7 @@ class ScanMerger:
         while length_hint(self._rows) and self._yielded != limit:
             yield self._take(step, convert, prefix_bytes)
         self.is_over = self._yielded == limit or not page.more  # or else some rows were locks
+        self.has_reached_end = not page.more and not length_hint(self._rows)
         pages.earlier = None if self.is_over else EarlierAttempt(None, None)
 
     def _take(self, count: int, convert: Convert[T], prefix_bytes: int) -> list[T]:
@@ -367,6 +380,7 @@ class AsyncScan(Generic[T]):
         """
         if views is not None and not since.view:
             since = replace(since, view=views.getrandbits(63) + 1)
+        self._start = start
         self._prefix = prefix
         self._convert = convert
         self._first = since.last
@@ -404,6 +418,30 @@ class AsyncScan(Generic[T]):
         to keys that are still ahead of the cursor.
         """
         return self._merge.cursor(self._merge.last)
+
+    async def next_cursor(self) -> str | None:
+        """Returns `cursor`, or None if no entry follows, as after the last page of a listing.
+
+        Unless the scan has seen the end of its range, this reads the next entry, so it may raise
+        the errors of a scan. The scan itself does not advance.
+        """
+        cursor, probe = self.cursor, self._probe_after(self._merge.last)
+        return None if probe is None or not await next_entries(probe, 2) else cursor
+
+    def _probe_after(self, last: bytes | None) -> AsyncScan[bytes] | None:
+        """Returns a scan of the first entry after the full key `last`; None if there is none."""
+        convert, merge = self._convert, self._merge
+        if merge.has_reached_end and last == merge.last:
+            return None
+
+        def key_unless_skipped(key: bytes, record: bytes) -> bytes | None:
+            with contextlib.suppress(UndecodableValue):  # the next page reports it
+                if convert(key, record) is None:
+                    return None
+            return key
+
+        probe = merge.probe_after(last)
+        return AsyncScan(self._start, *probe, key_unless_skipped, views=None, prefix=self._prefix)
 
     @property
     def _first_cursor(self) -> str:

@@ -25,12 +25,13 @@ class SyncScan(Generic[E]):
     def __init__(
         self,
         source: AsyncScan[E],
-        iterate: Callable[[AsyncScan[E]], BlockingEntries[E]],
+        iterate: Callable[[AsyncScan[Any]], BlockingEntries[Any]],
         owner: object = None,
     ) -> None:
         self._owner = owner
         """Keeps the Client alive, because garbage collection would close it."""
         self._source = source
+        self._iterate = iterate
         self._entries, self._end_wait = iterate(source)
         self._last: bytes | None = None
         self._peeked: list[E] = []
@@ -46,7 +47,7 @@ class SyncScan(Generic[E]):
             raise interrupted_error()
         self._is_stepping = True
         try:
-            entry = self._peeked.pop() if self._peeked else next(self._entries)
+            entry: E = self._peeked.pop() if self._peeked else next(self._entries)
         except StopIteration:
             self._is_stepping = False
             raise
@@ -79,6 +80,16 @@ class SyncScan(Generic[E]):
         """The position after the last entry returned. Pass it as `cursor` to continue there."""
         last = self._last
         return self._source._first_cursor if last is None else self._source.cursor_behind(last)
+
+    def next_cursor(self) -> str | None:
+        """Returns `cursor`, or None if no entry follows, as after the last page of a listing.
+
+        Unless the scan has seen the end of its range, this reads the next entry, so it may raise
+        the errors of a scan. The scan itself does not advance.
+        """
+        source, last = self._source, self._last
+        probe = source._probe_after(source._first if last is None else source._prefix + last)
+        return None if probe is None or not list(self._iterate(probe)[0]) else self.cursor
 
     @property
     def revisions(self) -> dict[int, int]:

@@ -102,7 +102,7 @@ class Client(ThreadedClient[V]):
         By default the read is linearizable: it sees every write that was acknowledged before it
         began. `consistency` selects a weaker level.
         """
-        if self._usage.held:
+        if self._usage.held or self._usage.attempts:
             self._usage.read("get", (key,))
         if (known := self._get_cached(key, consistency)) is not None:
             return known[0]
@@ -118,6 +118,7 @@ class Client(ThreadedClient[V]):
         timeout_s: float | None = None,
     ) -> bool:
         """Returns whether `key` exists. The read costs and guarantees the same as a `get`."""
+        self._usage.note_reads((key,))
         return self._run_key_call(
             lambda client: client.exists(key, consistency=consistency, timeout_s=timeout_s),
             timeout_s,
@@ -131,6 +132,7 @@ class Client(ThreadedClient[V]):
         timeout_s: float | None = None,
     ) -> Record | None:
         """Returns the value of `key` with its version, revisions and expiry, or None."""
+        self._usage.note_reads((key,))
         return self._run_key_call(
             lambda client: client.get_record(key, consistency=consistency, timeout_s=timeout_s),
             timeout_s,
@@ -201,6 +203,7 @@ class Client(ThreadedClient[V]):
         timeout_s: float | None = None,
     ) -> ByKey[Record]:
         """Returns records (value, version, revisions and expiry); otherwise like `get_many`."""
+        self._usage.note_reads(keys)
         return self._run_read(
             self._inline_client.get_many_records(
                 collected(keys), consistency=consistency, receipts=receipts, timeout_s=timeout_s
@@ -276,11 +279,12 @@ class Client(ThreadedClient[V]):
         ScanExpired if a partition's leader changes, after a pause of ten minutes, or if the program
         blocks the event loop for 30 s.
 
-        The scan's `cursor` is its current position. Pass it as `cursor` to resume from there, with
-        any client of the cluster. Also pass the same range, so that a cursor of another range is
-        refused. If you leave the loop early, close the scan (`contextlib.closing`) to release
-        prefetched pages. The call appends a receipt (which node answered, from which state) to
-        `receipts` for each page; you may clear the list at any time.
+        The scan's `cursor` is its current position, and `next_cursor()` returns None instead if no
+        entry follows. Pass either as `cursor` to resume from there, with any client of the cluster.
+        Also pass the same range, so that a cursor of another range is refused. If you leave the
+        loop early, close the scan (`contextlib.closing`) to release prefetched pages. The call
+        appends a receipt (which node answered, from which state) to `receipts` for each page; you
+        may clear the list at any time.
         """
         self._usage.range("scan", prefix, start, end)
         return SyncScan(
@@ -918,7 +922,7 @@ class Client(ThreadedClient[V]):
         key waits for that revision, and reports 0 if the client could not learn it.
 
         The call raises TransactionConflict if conflicts persist until the timeout. If you pass a
-        list as `receipts`, it appends one Receipt per partition.
+        list as `receipts`, it appends one Receipt per partition. For a `with` block, use `begin`.
         """
         self._usage.operations("transaction", then, otherwise)
         return self._background.run(

@@ -12,7 +12,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 
 from kvstore.client.async_client import AsyncClient
-from kvstore.client.base import switch_off_usage_checks
+from kvstore.client.base import ClientBase, switch_off_usage_checks
 from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Level
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
@@ -279,6 +279,10 @@ class ThreadedClient(Generic[V]):
 
     def _iterate(self, source: AsyncScan[T]) -> BlockingEntries[T]:
         return self._background.iterate(source, self._reads)
+
+    def _as_base(self) -> ClientBase[V]:
+        """Implements `AnyClient._as_base`."""
+        return self._client
 
     def _get_cached(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
         """Returns the cached value of `key` in a 1-tuple, or None on a miss. Never blocks."""

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from kvstore.client.sync.background import collected
 from kvstore.client.sync.contexts import ThreadedTransaction
@@ -12,6 +12,8 @@ from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.record import Record
 from kvstore.operations.arguments import UNSET, Unset
 
+if TYPE_CHECKING:
+    from kvstore.client.base import AnyClient
 T = TypeVar("T")
 
 
@@ -27,9 +29,17 @@ class Transaction(ThreadedTransaction[V]):
         """Returns a view of the same transaction that converts values with `codec`."""
         return Transaction(self._source.with_codec(codec), self._background, self)
 
+    def using(self, client: AnyClient[T]) -> Transaction[T]:
+        """Returns a view of the same transaction with the prefix and the codec of `client`.
+
+        `client` must stem from the same constructor call as the client that began the transaction,
+        through `prefixed` and `with_codec`. Its prefix replaces that of the transaction.
+        """
+        return Transaction(self._source.using(client), self._background, self)
+
     def get(self, key: bytes | str) -> V | None:
         """Returns the value of `key`, or None."""
-        self._usage.read("get", (key,))
+        self._usage.values("get", (key,))
         return self._run_step(self._source.get(key))
 
     def exists(self, key: bytes | str) -> bool:
@@ -38,7 +48,7 @@ class Transaction(ThreadedTransaction[V]):
 
     def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict from those of `keys` that exist to their values, in the given order."""
-        self._usage.read("get_many", keys)
+        self._usage.values("get_many", keys)
         return self._background.run(self._source.get_many(collected(keys)))
 
     def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:
@@ -79,6 +89,8 @@ class Transaction(ThreadedTransaction[V]):
         The list is in byte order, or descending with `reverse`, and has at most `limit` entries.
         The transaction commits only if no other write has changed, added or removed a key in the
         range. With `limit`, this applies only to the range up to the last key returned.
+
+        Loop over the list with `for key, value in txn.scan(…)`.
         """
         self._usage.range("scan", prefix, start, end)
         return self._background.run(

@@ -99,6 +99,7 @@ class TxnAttempts(Generic[V]):
         running[caller] = [*outer, self._last]
         try:
             yield
+            self._client._usage.finished_function(self._last)
         finally:
             running[caller] = outer
             if not outer:

@@ -87,8 +87,8 @@ async def transact_across_partitions(
             parts, positions = _parts_of(dispatcher, found, branch)
             if not parts:
                 return TransactionResult(holds, [])
-            check_limits(parts, dispatcher.cluster.limits, len(prefix))
-            run = TwoPhaseCommit(core, dispatcher, parts, deadline_s, len(prefix))
+            check_limits(parts, dispatcher.cluster.limits, prefix)
+            run = TwoPhaseCommit(core, dispatcher, parts, deadline_s, prefix)
             try:
                 try:
                     results = await run.commit(in_order=retries.is_ordered, receipts=last_receipts)
@@ -134,19 +134,19 @@ async def _confirm_rejection(
         return
     if None not in found.values():  # unchanged revisions held throughout
         if (changed := await find_changed_key(dispatcher, found, deadline_s)) is not None:
-            raise changed_key_error(changed[len(prefix) :])
+            raise changed_key_error(changed.removeprefix(prefix))
         return
     await run.wait_until_resolved()
     # An outdated fencing token stays outdated. The user may be allowed only to write the key.
     if not isinstance(problem, Fenced) and await may_read(core, key, deadline_s):
         with suppress(PermissionDenied):
             record = await read_record(dispatcher, key, deadline_s)
-            causes, problem = explain_rejection(parts[partition], key, record, len(prefix))
+            causes, problem = explain_rejection(parts[partition], key, record, prefix)
             checks.setdefault(partition, TxnPart()).comparisons.extend(causes)
     if partition in checks:  # a lock on the key would turn rejections into conflicts
         checks[partition].comes_last = True
     try:
-        await TwoPhaseCommit(core, dispatcher, checks, deadline_s, len(prefix)).commit()
+        await TwoPhaseCommit(core, dispatcher, checks, deadline_s, prefix).commit()
     except OutcomeUnknown:
         raise unconfirmed_error(dispatcher) from None
     raise problem from None

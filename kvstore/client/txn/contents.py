@@ -38,6 +38,7 @@ from kvstore.client.txn.two_phase import (
 )
 from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.cluster.levels import LARGE_TRANSACTIONS
+from kvstore.codec.change import Action
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
     KEYS_END,
@@ -86,10 +87,12 @@ class TxnContents:
         """The records read from the cluster, by key."""
         self._conditions: list[Comparison] = []
         """What `expect` requires, apart from the records in `_read_set`."""
+        self.outside_reads: dict[bytes, None] = {}
+        """Implements `RunningAttempt.outside_reads`."""
         self._ranges = RangeReads()
         self._range_starts: list[bytes] = []
         """The start keys of the ranges that were read. The transaction uses them as queue keys."""
-        self._writes = WriteBuffer(fence, len(self._prefix))
+        self._writes = WriteBuffer(fence, self._prefix)
         self._is_over = False
         self._may_commit = turn is None
         """False while the function passed to `run` is running."""
@@ -168,6 +171,16 @@ class TxnContents:
     def has_read(self, key: bytes) -> bool:
         """Implements `RunningAttempt.has_read`."""
         return not self._is_over and (key in self._read_set or self._ranges.covers(key))
+
+    def overwrites_unchecked(self, key: bytes) -> bool:
+        """Implements `RunningAttempt.overwrites_unchecked`."""
+        if key not in self._writes.by_key or self.has_read(key) or self._fence is not None:
+            return False
+        first = self._writes.by_key[key][0]
+        is_expected = any(each.key == key for each in self._conditions)
+        return first.action in (Action.PUT, Action.DELETE) and not (
+            first.is_conditional or is_expected
+        )
 
     async def ttl(self, full: bytes) -> float | None:
         """Implements `AsyncTransaction.ttl`."""
@@ -306,7 +319,7 @@ class TxnContents:
 
     def _strip_prefix(self, key: bytes) -> bytes:
         """Returns `key` without the client's prefix."""
-        return key[len(self._prefix) :]
+        return key.removeprefix(self._prefix)
 
     # --- writes
 

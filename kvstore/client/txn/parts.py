@@ -106,15 +106,15 @@ def primary_of(parts: TxnParts) -> PartitionId:
     return max(parts)
 
 
-def check_limits(parts: TxnParts, limits: Limits, prefix_bytes: int) -> None:
+def check_limits(parts: TxnParts, limits: Limits, prefix: bytes) -> None:
     """Raises InvalidArgument if a part does not fit a log entry, or if the total size is too large.
 
-    The error omits the first `prefix_bytes` bytes of keys.
+    The error omits the `prefix` of keys.
     """
     primary = primary_of(parts)
     total = 0
     for partition, part in parts.items():
-        where = f"in the partition of key {part.key[prefix_bytes:]!r}"
+        where = f"in the partition of key {part.key.removeprefix(prefix)!r}"
         check_limit(len(part.comparisons), OPERATIONS_MAX, f"reads {where}")
         check_limit(len(part.keys), OPERATIONS_MAX, f"writes {where}")
         if part.ranges:
@@ -132,7 +132,7 @@ def check_limits(parts: TxnParts, limits: Limits, prefix_bytes: int) -> None:
 def fits_log_entries(parts: TxnParts, limits: Limits) -> bool:
     """Returns whether `parts` pass `check_limits`."""
     try:
-        check_limits(parts, limits, 0)
+        check_limits(parts, limits, b"")
     except InvalidArgument:
         return False
     return True

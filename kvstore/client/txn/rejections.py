@@ -17,16 +17,16 @@ from kvstore.operations.operation import rejection_error
 
 
 def explain_rejection(
-    part: TxnPart, key: bytes, record: Record | None, prefix_bytes: int
+    part: TxnPart, key: bytes, record: Record | None, prefix: bytes
 ) -> tuple[list[Comparison], KVStoreError]:
     """Tries the writes of `key` in `part` on the key's `record`.
 
-    Returns comparisons under which the writes fail, and their error, which omits the first
-    `prefix_bytes` bytes of the key. Raises TransactionConflict if the writes no longer fail.
+    Returns comparisons under which the writes fail, and their error, which omits the `prefix` of
+    the key. Raises TransactionConflict if the writes no longer fail.
     """
     value, revision = (None, 0) if record is None else (record.value, record.mod_revision)
     unchanged = Comparison(key, Subject.MOD_REVISION, Relation.EQUAL, number_operand(revision))
-    what, is_written = f"key {key[prefix_bytes:]!r}", False
+    name, is_written = key.removeprefix(prefix), False
     for kind, its_key, argument in zip(part.kinds, part.keys, part.arguments, strict=True):
         if its_key != key or kind == OperationKind.GET:
             continue
@@ -38,11 +38,11 @@ def explain_rejection(
             # Unlike `unchanged`, these two stay true while other clients keep writing the key.
             exists = Comparison(key, Subject.MOD_REVISION, Relation.NOT_EQUAL, number_operand(0))
             comparisons = [unchanged] if is_written or record is None else [opposite, exists]
-            return comparisons, condition_failed(what, revision)
+            return comparisons, condition_failed(name, revision)
         (result, value), is_written = apply_change(change, value), True
         if result.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
-            return [unchanged], rejection_error(what, result)
-    raise changed_key_error(key[prefix_bytes:])
+            return [unchanged], rejection_error(name, result)
+    raise changed_key_error(name)
 
 
 def _opposite_of_failed_condition(

@@ -82,6 +82,6 @@ async def put_if_exists(
     )
     result = transaction_result(key, encoded, then, ())
     if not result:
-        raise condition_failed(f"key {as_bytes('key', put.key)!r}", 0)
+        raise condition_failed(as_bytes("key", put.key), 0)
     previous, revision = result.results[0], cast("int", result.results[-1])
     return PutResult(revision, previous) if isinstance(previous, Record) else revision

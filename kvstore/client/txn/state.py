@@ -160,7 +160,7 @@ class TxnState(TxnContents):
             with suppress(PermissionDenied):  # the user may only write the key
                 record = await read_record(dispatcher, key, deadline_s)
                 part = parts[dispatcher.partition_of(key)]
-                causes, problem = explain_rejection(part, key, record, len(self._prefix))
+                causes, problem = explain_rejection(part, key, record, self._prefix)
                 self._conditions.extend(causes)
         self.wanted_primary = key, 0  # a lock on the key would turn rejections into conflicts
         await self.confirm_reads(in_order=in_order)
@@ -169,7 +169,7 @@ class TxnState(TxnContents):
     async def _commit_large(self, parts: TxnParts, size: TxnSize, *, in_order: bool) -> None:
         dispatcher, _ = self._context
         await self.thread.leave()
-        run = LargeCommit(self._core, dispatcher, parts, self._deadline, len(self._prefix))
+        run = LargeCommit(self._core, dispatcher, parts, self._deadline, self._prefix)
         run.waits_in_doubt = self.waits_in_doubt
         await run.split()
         self._two_phase = run
@@ -205,8 +205,7 @@ class TxnState(TxnContents):
         size = size_of(parts.values())
         self._allow_for(more_bytes=size.bytes)
         dispatcher, deadline_s = self._context
-        prefix_bytes = len(self._prefix)
-        return size if await is_large(dispatcher, parts, size, prefix_bytes, deadline_s) else None
+        return size if await is_large(dispatcher, parts, size, self._prefix, deadline_s) else None
 
     async def _commit_parts(
         self, parts: TxnParts, *, in_order: bool, is_retry: bool = False
@@ -219,7 +218,7 @@ class TxnState(TxnContents):
             return
         await self.thread.leave()
         require_two_phase_commit(dispatcher)
-        run = TwoPhaseCommit(self._core, dispatcher, parts, deadline_s, len(self._prefix))
+        run = TwoPhaseCommit(self._core, dispatcher, parts, deadline_s, self._prefix)
         self._two_phase, run.waits_in_doubt = run, self.waits_in_doubt
         try:
             await run.commit(in_order=in_order)
@@ -254,9 +253,9 @@ class TxnState(TxnContents):
         # A key that is absent, or not in a range, may have been created and deleted between two
         # reads. Only a commit through the partitions, or a snapshot, can confirm the reads.
         parts = await self._parts(dispatcher, ())
-        large_size, prefix_bytes = await self._size_if_large(parts), len(self._prefix)
+        large_size = await self._size_if_large(parts)
         if large_size is not None and await confirm_in_snapshot(
-            self._core, parts, self._deadline, prefix_bytes
+            self._core, parts, self._deadline, self._prefix
         ):
             return
         try:
@@ -334,7 +333,7 @@ class TxnState(TxnContents):
             raise changed_key_error(await self._conflicting_key())
         if result.branch is Branch.FAILED:
             key = self._strip_prefix(part.key_at(result.position))
-            raise rejection_error(f"key {key!r}", decode_change_result(result.body))
+            raise rejection_error(key, decode_change_result(result.body))
         self._applied = part.keys, result.body
 
     def marks(self) -> str | dict[bytes, int]:

@@ -18,7 +18,7 @@ from kvstore.errors import InvalidArgument, ValueTooLarge
 from kvstore.operations.arguments import UNSET, Unset, as_bytes, checked_flag
 
 if TYPE_CHECKING:
-    from kvstore.client.base import ClientBase
+    from kvstore.client.base import AnyClient, ClientBase
     from kvstore.codec.change import Fence
 
 T = TypeVar("T")
@@ -103,6 +103,21 @@ class AsyncTransaction(TransactionWrites[V]):
         view: AsyncTransaction[T] = self._view(self._client._with_codec(codec))
         return view
 
+    def using(self, client: AnyClient[T]) -> AsyncTransaction[T]:
+        """Returns a view of the same transaction with the prefix and the codec of `client`.
+
+        `client` must stem from the same constructor call as the client that began the transaction,
+        through `prefixed` and `with_codec`. Its prefix replaces that of the transaction.
+        """
+        base = client._as_base() if hasattr(client, "_as_base") else None
+        if base is None or base._core is not self._client._core:
+            raise InvalidArgument(
+                f"client is {client!r}, which does not share the transaction's connections; derive"
+                " both clients from one, with `prefixed` and `with_codec`"
+            )
+        view: AsyncTransaction[T] = self._view(base)
+        return view
+
     def _view(self, client: ClientBase[Any]) -> Any:
         view = copy(self)
         view._client, view._usage = client, client._usage
@@ -112,7 +127,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def get(self, key: bytes | str) -> V | None:
         """Returns the value of `key`, or None."""
-        self._usage.read("get", (key,))
+        self._usage.values("get", (key,))
         return await self._get(key)
 
     async def _get(self, key: bytes | str) -> V | None:
@@ -128,7 +143,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict from those of `keys` that exist to their values, in the given order."""
-        self._usage.read("get_many", keys)
+        self._usage.values("get_many", keys)
         named, values = await self._read(keys), dict[bytes, V]()
 
         def decode(name: bytes) -> None:
@@ -191,6 +206,8 @@ class AsyncTransaction(TransactionWrites[V]):
         The list is in byte order, or descending with `reverse`, and has at most `limit` entries.
         The transaction commits only if no other write has changed, added or removed a key in the
         range. With `limit`, this applies only to the range up to the last key returned.
+
+        Loop over the list with `for key, value in await txn.scan(…)`.
         """
         self._usage.range("scan", prefix, start, end)
         client, rows = self._client, list[tuple[bytes, V]]()

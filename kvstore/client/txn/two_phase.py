@@ -84,19 +84,19 @@ class TwoPhaseCommit:
         dispatcher: Dispatcher,
         parts: TxnParts,
         deadline_s: float,
-        prefix_bytes: int = 0,
+        prefix: bytes = b"",
     ) -> None:
         """Prepares to commit `parts`, which must have passed `check_limits`.
 
         Tasks that keep running after the transaction is decided are added to `core.cleanups`.
-        Error messages omit the first `prefix_bytes` bytes of each key.
+        Error messages omit the `prefix` of each key.
         """
         self._dispatcher = dispatcher
         self._parts = parts
         self._deadline_s = deadline_s
         self._cleanups = core.cleanups
         self._piggybacked = core.shared(PiggybackedResolves, dispatcher, core.has_threads)
-        self._prefix_bytes = prefix_bytes
+        self._prefix = prefix
         self._id = core.random.randbytes(ID_BYTES)
         self._primary = primary_of(parts)
         self._others = sorted(parts.keys() - {self._primary})
@@ -314,18 +314,18 @@ class TwoPhaseCommit:
                 return result
             if result.status is StepStatus.FAILED:
                 change = decode_change_result(result.rest)
-                key = part.key_at(result.number)[self._prefix_bytes :]
+                key = part.key_at(result.number).removeprefix(self._prefix)
                 if change.status is ChangeStatus.HELD:
                     raise TransactionConflict(f"key {key!r} is in use; nothing was applied", key)
                 if self.rejected_key is None and part is not self._parts[self._primary]:
                     self.rejected_key = part.key_at(result.number)
-                raise rejection_error(f"key {key!r}", change)
+                raise rejection_error(key, change)
         except (CodecError, IndexError) as problem:
             raise undecodable_error(
-                part.key[self._prefix_bytes :], CodecError(str(problem))
+                part.key.removeprefix(self._prefix), CodecError(str(problem))
             ) from problem
         self.had_old_start_index = result.status is StepStatus.STALE
-        raise _conflict_error(part, result, self._prefix_bytes)
+        raise _conflict_error(part, result, self._prefix)
 
     def _run_in_background(self, cleanup: Coroutine[Any, Any, None]) -> None:
         """Runs `cleanup` as a task that the client waits for when it is closed."""
@@ -412,19 +412,21 @@ def changed_range_error(start: bytes) -> TransactionConflict:
     return TransactionConflict(f"{message}; nothing was applied", None)
 
 
-def _conflict_error(part: TxnPart, result: StepResult, prefix_bytes: int) -> TransactionConflict:
+def _conflict_error(part: TxnPart, result: StepResult, prefix: bytes) -> TransactionConflict:
     """Returns the TransactionConflict that explains why a two-phase commit request failed."""
     key: bytes | None = None
     if result.status is StepStatus.HELD:
-        key = result.rest[prefix_bytes:]
+        key = result.rest.removeprefix(prefix)
         message = f"another transaction holds key {key!r}"
     elif result.status is StepStatus.CHANGED and result.number >= len(part.comparisons):
         check = part.ranges[result.number - len(part.comparisons)]
-        return changed_range_error(check.start[prefix_bytes:])
+        return changed_range_error(check.start.removeprefix(prefix))
     elif result.status is StepStatus.CHANGED:
-        return changed_key_error(part.comparisons[result.number].key[prefix_bytes:])
+        return changed_key_error(part.comparisons[result.number].key.removeprefix(prefix))
     elif result.status is StepStatus.FULL:
-        message = f"the partition of key {part.key[prefix_bytes:]!r} has too many transactions open"
+        message = (
+            f"the partition of key {part.key.removeprefix(prefix)!r} has too many transactions open"
+        )
     else:
         message = "it took too long, and was aborted"
     return TransactionConflict(f"{message}; nothing was applied", key)

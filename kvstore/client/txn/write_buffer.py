@@ -20,13 +20,13 @@ from kvstore.operations.operation import encode_mutation, rejection_error
 class WriteBuffer:
     """Buffered writes, in order and by key. All keys include the client's prefix."""
 
-    def __init__(self, fence: Fence | None, prefix_bytes: int) -> None:
+    def __init__(self, fence: Fence | None, prefix: bytes) -> None:
         """Creates an empty buffer for the writes of a transaction.
 
-        Range deletes use `fence`. Error messages omit the first `prefix_bytes` bytes of a key.
+        Range deletes use `fence`. Error messages omit the `prefix` of a key.
         """
         self._delete = Mutation(Action.DELETE, fence=fence)
-        self._prefix_bytes = prefix_bytes
+        self._prefix = prefix
         self.operations: list[tuple[OperationKind, bytes, bytes]] = []
         """The kind, key and argument of each write."""
         self.by_key: dict[bytes, list[Mutation]] = {}
@@ -76,7 +76,7 @@ class WriteBuffer:
         for change in self.by_key.get(key, ()):
             result, value = apply_change(change, value)
             if result.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
-                raise rejection_error(f"key {key[self._prefix_bytes :]!r}", result)
+                raise rejection_error(key.removeprefix(self._prefix), result)
         return value
 
     def ttl_setter(self, key: bytes, record: Record | None) -> Mutation | None:

@@ -35,6 +35,30 @@ async def raw_bytes_never_reach_the_decoder(kv):
 
 
 @correct
+async def a_read_outside_the_transaction_is_checked_in_another_way(kv):
+    keys = [f"{{t}}{name}" for name in ("revision", "value", "expected", "read", "counted", "left")]
+    await kv.put_many(dict.fromkeys(keys, "1"))
+
+    async def write(txn):
+        records = await kv.get_many_records(keys)
+        txn.put("{t}revision", "2", if_revision=records["{t}revision"].mod_revision)
+        txn.delete("{t}value", if_value="1")
+        txn.put("{t}expected", "2")
+        txn.expect("{t}expected", b"1")
+        txn.put("{t}read", await txn.get("{t}read") + b"0")
+        txn.increment("{t}counted")
+        txn.put("{t}copy", records["{t}left"].value)
+
+    async def write_under_a_lock(txn):
+        txn.put("{t}left", await kv.get("{t}left") + b"0")
+
+    await kv.run(write)
+    async with kv.lock("{t}lock"):
+        await kv.run(write_under_a_lock)
+    assert await kv.get("{t}left") == b"10"
+
+
+@correct
 async def a_collection_of_keys_is_iterated_once(kv):
     iterations = []
 

@@ -155,6 +155,25 @@ async def a_nested_run_writes_what_the_outer_one_has_read(kv):
     await kv.run(outer)
 
 
+@trap(r"run\(b'a'\).*has read it only through the client.*txn.using")
+async def a_transaction_reads_through_a_view_of_the_client(kv):
+    numbers = kv.prefixed("{t}/").with_codec(Codec.JSON)
+
+    async def double(txn):
+        txn.put("a", 2 * await numbers.get("a"))
+
+    await numbers.run(double)  # warns
+
+
+@trap("has read it only through the client")
+async def a_transaction_deletes_what_the_client_has_read(kv):
+    async def take(txn):
+        for key in await kv.get_many_records(["{t}/a", "absent"]):
+            txn.delete(key)
+
+    await kv.run(take)  # warns
+
+
 @trap("without a final separator")
 async def the_prefix_of_a_url_covers_other_names(kv):
     type(kv).from_url("kvstore://127.0.0.1:1/shop")  # warns

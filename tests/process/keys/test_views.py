@@ -9,7 +9,18 @@ import itertools
 import pytest
 
 import kvstore
-from kvstore import AsyncClient, Client, Codec, Compare, Get, Put, UsageWarning
+from kvstore import (
+    AsyncClient,
+    Client,
+    Codec,
+    Compare,
+    ConditionFailed,
+    Get,
+    InvalidArgument,
+    Put,
+    TransactionConflict,
+    UsageWarning,
+)
 from tests.support.both_clients import blocking, run_program, with_both_clients
 
 pytestmark = pytest.mark.process
@@ -21,7 +32,7 @@ WITHOUT_KEYS = {
     *("near_cache_status", "node_metrics", "reshape", "scrub", "spread_leaders", "status", "token"),
     *("unpin", "changed", "commit", "wait_until_applied", "revisions"),
 }
-MAKE_VIEWS = {"prefixed", "with_codec", "begin", "snapshot"}
+MAKE_VIEWS = {"prefixed", "with_codec", "using", "begin", "snapshot"}
 _folders = itertools.count()
 
 
@@ -249,3 +260,76 @@ def test_views_of_a_transaction_commit_together_or_not_at_all(cluster, kind):
         assert await shop.get_many(["stock/tea", "note/tea"]) == {b"stock/tea": b"0"}
 
     run_program(program, kind, cluster.endpoints)
+
+
+@with_both_clients
+def test_a_transaction_takes_the_prefix_and_the_codec_of_a_client(kind, cluster):
+    async def program(kv):
+        shop = kv.prefixed(f"using/{type(kv).__name__}/")
+        stock = shop.prefixed("stock/").with_codec(Codec.of(int))
+        orders = shop.prefixed("order/").with_codec(Codec.of(list[str]))
+        await stock.put("tea", 5)
+        seen = []
+
+        async def buy(txn):
+            seen.append(await txn.using(stock).get("tea"))
+            if len(seen) == 1:
+                await shop.append("stock/tea", "0")
+            txn.using(stock).put("tea", seen[-1] - 1)
+            txn.put("1", ["tea"])
+
+        with pytest.warns(UserWarning, match="not part of the transaction"):
+            await orders.run(buy)
+        assert (seen, await stock.get("tea"), await orders.get("1")) == ([5, 50], 49, ["tea"])
+
+        with pytest.raises(TransactionConflict) as conflict:  # noqa: PT012
+            async with orders.begin() as txn:
+                txn.put("2", [str(await txn.using(stock).get("tea"))])
+                await stock.put("tea", 0)
+        assert conflict.value.key == f"using/{type(kv).__name__}/stock/tea".encode()
+
+        async with shop.begin() as txn:
+            for stranger in (type(kv)("127.0.0.1:1"), "stock/"):
+                with pytest.raises(InvalidArgument, match="does not share"):
+                    txn.using(stranger)
+
+    run_program(program, kind, cluster.endpoints)
+
+
+@with_both_clients
+@pytest.mark.parametrize("tag", ["{one}", ""], ids=["one partition", "several"])
+def test_a_failed_condition_names_its_key(kind, cluster, tag):
+    async def program(kv, tag):
+        kv = kv.prefixed(f"conditions/{type(kv).__name__}/{tag}/")
+        await kv.put("taken", "")
+        puts = [Put(key, "", if_absent=True) for key in ("a", "b", "taken", "c", "d")]
+
+        async def write(txn):
+            for each in puts:
+                txn.do(each)
+
+        async def read_first(txn):
+            await txn.get_many(["w", "x", "y", "z"])
+            await write(txn)
+
+        async def read_afterwards(txn):
+            await write(txn)
+            await txn.get("taken")
+
+        for call in (
+            lambda: kv.put("taken", "", if_absent=True),
+            lambda: kv.delete("taken", if_value="other"),
+            lambda: kv.transaction(then=puts),
+            lambda: kv.transaction([Compare.absent("taken")], 3 * [Get("a")], puts),
+            lambda: kv.run(write),
+            lambda: kv.run(read_first),
+            lambda: kv.run(read_afterwards),
+        ):
+            with pytest.raises(ConditionFailed) as failure:
+                await call()
+            assert failure.value.key == b"taken"
+        with pytest.raises(ConditionFailed) as failure:
+            await kv.put("absent", "", if_exists=True)
+        assert failure.value.key == b"absent"
+
+    run_program(program, kind, cluster.endpoints, tag)

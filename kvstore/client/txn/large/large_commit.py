@@ -63,7 +63,7 @@ class LargeCommit(TwoPhaseCommit):
         dispatcher: Dispatcher,
         parts: TxnParts,
         deadline: TxnDeadline,
-        prefix_bytes: int,
+        prefix: bytes,
     ) -> None:
         # Nodes grant a long timeout only to a user who may write the primary's key.
         primary = primary_of({partition: part for partition, part in parts.items() if part.keys})
@@ -81,7 +81,7 @@ class LargeCommit(TwoPhaseCommit):
                 named[primary], parts = ordered, {**parts, primary: rest}
                 if not (rest.keys or rest.comparisons or rest.ranges):
                     del parts[primary]
-        super().__init__(core, dispatcher, named, deadline.end_s, prefix_bytes)
+        super().__init__(core, dispatcher, named, deadline.end_s, prefix)
         self._primary = primary
         self._others = sorted(parts, key=lambda partition: (parts[partition].comes_last, partition))
         self._core = core
@@ -146,7 +146,7 @@ class LargeCommit(TwoPhaseCommit):
         bytes_max -= len(self._parts[self._primary].key)
         for partition, part in self._whole_parts.items():
             room = bytes_max - len(self._parts[partition].key)
-            self._pieces[partition] = await split(part, room, self._prefix_bytes)
+            self._pieces[partition] = await split(part, room, self._prefix)
 
     async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepResult]:
         """Prepares all pieces of `partitions`. The result of each partition has the index of its

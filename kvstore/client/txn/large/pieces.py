@@ -73,14 +73,14 @@ def size_of(parts: Iterable[TxnPart]) -> TxnSize:
 
 
 async def is_large(
-    dispatcher: Dispatcher, parts: TxnParts, size: TxnSize, prefix_bytes: int, deadline_s: float
+    dispatcher: Dispatcher, parts: TxnParts, size: TxnSize, prefix: bytes, deadline_s: float
 ) -> bool:
     """Returns whether to treat the transaction of `parts` as large, instead of giving each part
     one log entry. Raises InvalidArgument if neither is possible."""
     try:
         has_ranges = any(part.ranges for part in parts.values())
         if has_ranges or size.keys > _TINY_KEYS or size.bytes > _TINY_BYTES:
-            check_limits(parts, dispatcher.cluster.limits, prefix_bytes)
+            check_limits(parts, dispatcher.cluster.limits, prefix)
     except InvalidArgument as refusal:
         if is_interrupt(refusal):
             raise
@@ -125,7 +125,7 @@ def _check_large_limits(size: TxnSize) -> None:
     check_limit(size.range_bytes, LARGE_BYTES_MAX, "bytes in the ranges that it reads")
 
 
-async def split(part: TxnPart, bytes_max: int, prefix_bytes: int) -> list[TxnPart]:
+async def split(part: TxnPart, bytes_max: int, prefix: bytes) -> list[TxnPart]:
     """Splits `part` into pieces of at most `bytes_max` encoded bytes. Raises InvalidArgument.
 
     All operations and comparisons of a key go into one piece, because a partition checks each piece
@@ -140,7 +140,7 @@ async def split(part: TxnPart, bytes_max: int, prefix_bytes: int) -> list[TxnPar
     def place(key: bytes) -> None:
         size = sizes[key]
         if max(size.writes, size.comparisons) > OPERATIONS_MAX or size.bytes > bytes_max:
-            where = f"key {key[prefix_bytes:]!r}"
+            where = f"key {key.removeprefix(prefix)!r}"
             check_limit(size.writes, OPERATIONS_MAX, f"writes of {where}")
             check_limit(size.comparisons, OPERATIONS_MAX, f"conditions on {where}")
             check_limit(size.bytes, bytes_max, f"bytes for {where}")
@@ -162,7 +162,7 @@ async def split(part: TxnPart, bytes_max: int, prefix_bytes: int) -> list[TxnPar
     await in_turns(writes, lambda each: piece_of[each[1]].add(*each))
     await in_turns(part.comparisons, lambda each: piece_of[each.key].comparisons.append(each))
     pieces += _range_pieces(part)
-    where = f"in the partition of key {part.key[prefix_bytes:]!r}"
+    where = f"in the partition of key {part.key.removeprefix(prefix)!r}"
     check_limit(len(pieces), PIECES_MAX, f"pieces {where}")
     return pieces
 

@@ -31,7 +31,7 @@ _WAIT_S_MAX: Final = 1.0
 
 
 async def confirm_in_snapshot(
-    core: ClientCore, parts: TxnParts, deadline: TxnDeadline, prefix_bytes: int
+    core: ClientCore, parts: TxnParts, deadline: TxnDeadline, prefix: bytes
 ) -> bool:
     """Raises TransactionConflict unless all conditions of `parts` hold in a new snapshot.
 
@@ -49,7 +49,7 @@ async def confirm_in_snapshot(
             spare_s = max(0.0, deadline.end_s - loop.time() - timeout_s)
             views = await take_snapshot(core, min(timeout_s, TIMEOUT_S_MAX), extra_wait_s=spare_s)
         try:
-            await _check_parts(views, parts, deadline, prefix_bytes)
+            await _check_parts(views, parts, deadline, prefix)
         finally:
             await views.close()
     except (ResourceExhausted, SnapshotExpired, Unavailable) as problem:
@@ -62,7 +62,7 @@ async def confirm_in_snapshot(
 
 
 async def _check_parts(
-    views: SnapshotViews, parts: TxnParts, deadline: TxnDeadline, prefix_bytes: int
+    views: SnapshotViews, parts: TxnParts, deadline: TxnDeadline, prefix: bytes
 ) -> None:
     loop, window = get_running_loop(), RequestWindow()
 
@@ -71,11 +71,11 @@ async def _check_parts(
             async with window.room_for(len(some), 0):
                 key = await _changed_key(views, partition, some, deadline.of_request(loop))
             if key is not None:
-                raise changed_key_error(key[prefix_bytes:])
+                raise changed_key_error(key.removeprefix(prefix))
         for check, size in zip(part.ranges, part.range_sizes, strict=True):
             async with window.room_for(check.count, size):
                 if not await _is_unchanged(views, partition, check, deadline.of_request(loop)):
-                    raise changed_range_error(check.start[prefix_bytes:])
+                    raise changed_range_error(check.start.removeprefix(prefix))
 
     await gather_all(starmap(check_part, parts.items()))
 
