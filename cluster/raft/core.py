@@ -235,6 +235,12 @@ class Raft:
         elif not leader.tick():
             self._roles.become_follower(state.term, None)
 
+    def request_heartbeats(self) -> None:
+        """Makes the leader of an active group send heartbeats now, because its ticks are late."""
+        leader = self._roles.leader
+        if leader is not None and not self._state.quiet:
+            leader.request_heartbeats()
+
     def wake(self, silent_ticks: int = 0) -> None:
         """Wakes a replica that has stopped ticking because its group was idle.
 

@@ -15,6 +15,7 @@ from typing import Protocol
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.levels import LEVEL
+from kvstore.generated.kvstore.v1.kv_pb2 import BatchRequest
 from kvstore.net.http2.handler import Handler
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.replica.traces import SpanFactory
@@ -26,6 +27,10 @@ from kvstore.system.environment import Clock, FileSystem, GroupMessage, Worker
 
 class Server(Protocol):
     """The node's port. It is bound on creation, and serves after `start`."""
+
+    on_activity: Callable[[], None]
+    """Called for each new call and each opened or closed connection, of which one turn of the event
+    loop may bring thousands."""
 
     @property
     def connections(self) -> int:
@@ -147,3 +152,5 @@ class NodeDependencies:
     """Returns the CPU time that the thread of the event loop has used."""
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""
+    on_call_start: Callable[[BatchRequest], None] | None = None
+    """Gets each `Batch` call as it starts, so that a simulation can charge its CPU time."""

@@ -334,7 +334,9 @@ class Node:
             weight=explicit.get("weight"),
             requirements=self._requirements,
             load=load,
-            overload=OverloadControl(self.host, load, self._server.announce_overload),
+            overload=OverloadControl(
+                self.host, load, self._server.announce_overload, self._dependencies.on_call_start
+            ),
         )
         self.metric_sources = MetricSources(
             this_node=self._this_node,
@@ -354,6 +356,7 @@ class Node:
             self._directory,
             self._async_cleanup,
         )
+        self._server.on_activity = self.host.send_overdue_heartbeats
         gate = KeyCallGate(self._former_peers, self._founding)
         await self._server.start([*map(gate.guard, self._services.methods)])
         self._jobs = self._periodic_jobs()
@@ -552,6 +555,7 @@ class Node:
         lag_s = now_s - self._next_tick_s
         self._loop_lag.record(lag_s)
         self._this_node.overload.tick(now_s, lag_s)
+        self._this_node.overload.turns.tick(lag_s)
         self._next_tick_s = max(self._next_tick_s + tick_s, now_s)
         self._ticker = self._loop.call_at(self._next_tick_s, self._tick)
         self.host.tick()

@@ -352,6 +352,13 @@ class PeerOutbox:
             self._sent_to.add(peer)
             self._transport.send(peer, messages)
 
+    def send_to_all(self) -> None:
+        """Sends all queued messages, and a keep-alive to each monitored peer that gets none."""
+        others = [peer for peer in self._contacts.peers if peer not in self._outgoing]
+        self.send()
+        for peer in others:
+            self._transport.send(peer, ())
+
     def _without_unwanted_entries(
         self, peer: ReplicaId, messages: list[GroupMessage]
     ) -> list[GroupMessage]:

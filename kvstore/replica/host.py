@@ -19,6 +19,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable
 from functools import partial
+from math import inf
 from random import Random
 from typing import Final
 
@@ -121,6 +122,9 @@ class Host:
         """A context manager for outside code that works on the host. An exception stops
         the node."""
         self._lease_us = hooks.lease_us
+        self._silence_s_max = (config.heartbeat_ticks + 1) * hooks.tick_s
+        self._overdue_s = inf
+        """When the next heartbeats are a tick late."""
         shared = self._shared = self._build_context(transport, stores, hooks)
         self._scheduler, self._outbox = shared.scheduler, shared.outbox
         build = partial(HostParts, shared, random, scrub, history, hooks, self.read, self.propose)
@@ -382,13 +386,28 @@ class Host:
                     self.flap_damping.on_leader_silent(peer)
                 self._scheduler.on_peer_silent(peer, self.contacts.silent_ticks(peer))
             self._scheduler.tick(None if self._lease_us is None else self._lease_us())
+            self.send_overdue_heartbeats()
             if self.ticks % self.config.heartbeat_ticks == 0:
+                self._overdue_s = self.monotonic_s() + self._silence_s_max
                 self.links.paused_groups = self.parts.applies.groups_to_pause()
                 self._outbox.send_keep_alives(self.links, self.monotonic_s())
             if self._proposer.has_writes:
                 self._scheduler.schedule()
             for part in self.parts.in_order:
                 part.tick()
+
+    def send_overdue_heartbeats(self) -> None:
+        """Sends heartbeats if the ticks are too late to do so. Call this only between rounds.
+
+        A node can postpone the start of calls, but must read and answer all that arrive in a turn
+        of the event loop. So it calls this method for each, and keeps its leaderships even through
+        a long turn. No timer advances, because the peers' responses are still unread.
+        """
+        now_s = self.monotonic_s()
+        if now_s > self._overdue_s and not self.is_stopped:
+            self._overdue_s = now_s + self._silence_s_max
+            with self.guard:
+                self._rounds.send_heartbeats()
 
     # Leadership and members
 

@@ -95,6 +95,17 @@ class Rounds(HostPart):
         self._longest_s = max(self._longest_s, took_s)
         self.times.observe(took_s)
 
+    def send_heartbeats(self) -> None:
+        """Sends the heartbeats of all active groups at once, and leaves other work to a round."""
+        now_us = None if self._lease_us is None else self._lease_us()
+        for replica in list(self._scheduler.awake.values()):
+            if replica.is_leader:
+                replica.core.request_heartbeats()
+                self._scheduler.mark_dirty(replica)
+                if replica.core.has_ready:
+                    self._process_ready(replica, now_us)
+        self._outbox.send_to_all()
+
     def _process_ready(self, replica: Replica, now_us: int | None) -> None:
         """Fetches the pending output (`Ready`) of the Raft core of `replica`, and queues its
         entries to be persisted or applied and its messages to be sent.

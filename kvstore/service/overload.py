@@ -9,8 +9,10 @@ from typing import Final, NamedTuple
 
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.overload import REQUEST_S_MAX, DelayEstimate, LoadSample, TicketRate
+from kvstore.generated.kvstore.v1.kv_pb2 import BatchRequest
 from kvstore.replica.host import Host
 from kvstore.service.load import LoadTracker
+from kvstore.service.turns import Turns
 
 _DELAY_MS_MAX: Final = 5000
 ANNOUNCE_EVERY_S: Final = 10.0
@@ -32,7 +34,13 @@ class OverloadControl:
     Otherwise a crowd with long timeouts would leave no ticket for work that must begin soon.
     """
 
-    def __init__(self, host: Host, load: LoadTracker, announce: Callable[[int], object]) -> None:
+    def __init__(
+        self,
+        host: Host,
+        load: LoadTracker,
+        announce: Callable[[int], object],
+        on_call_start: Callable[[BatchRequest], None] | None = None,
+    ) -> None:
         """`announce` sends the delay in ms to all clients. An idle client would otherwise begin its
         next work without a ticket, and would take the slow response for a failure. A delay of 0
         announces the end of the overload."""
@@ -41,6 +49,11 @@ class OverloadControl:
         self._announce = announce
         self._announce_from_s = 0.0
         self._announce_end_s = inf
+        self._wanted_until_s = 0.0
+        """A client has got fewer tickets than it wanted, so work still waits in that client."""
+        self._crowded_until_s = 0.0
+        """A client has refused work for lack of tickets, so those that earn theirs must yield."""
+        self.turns: Final = Turns(host, on_call_start)
         self._estimate = DelayEstimate()
         self._rate = TicketRate()
         self._urgent: dict[asyncio.Future[int], _Request] = {}
@@ -55,7 +68,7 @@ class OverloadControl:
 
     def tick(self, now_s: float, lag_s: float) -> None:
         """Judges the load at a tick that is `lag_s` late, and issues the tickets that are due."""
-        has_work = self._host.has_work
+        has_work = self._host.has_work or self.turns.is_full
         if self._estimate.needs_sample(lag_s, has_work) or self.delay_ms:
             ended = self.ended_calls
             self._estimate.record(
@@ -79,7 +92,7 @@ class OverloadControl:
             delay_s if leads else 0.0,
             peers_s,
             self._load.served,
-            has_waiters=leads and any(self._queues),
+            has_waiters=leads and (any(self._queues) or now_s < self._wanted_until_s),
         )
         self.is_overloaded = self._rate.is_overloaded
         self.delay_ms = min(max(round(1000 * delay_s), int(self.is_overloaded)), _DELAY_MS_MAX)
@@ -90,8 +103,8 @@ class OverloadControl:
                 self._announce_from_s = now_s + ANNOUNCE_EVERY_S
                 self._announce(self.delay_ms)
         self._issue()
-        self.is_crowded = self._rate.is_crowded(len(self._urgent))
         self._expire(now_s)
+        self.is_crowded = now_s < self._crowded_until_s or self._rate.is_crowded(len(self._urgent))
 
     def ask(self, wanted: int, work_s: float, timeout_s: float) -> asyncio.Future[int]:
         """Queues a request for `wanted` tickets, for work that must end within `work_s`.
@@ -109,6 +122,10 @@ class OverloadControl:
             granted.set_result(0)
         return granted
 
+    def record_refused_work(self) -> None:
+        """Records that a client asks for tickets after it has refused work for lack of them."""
+        self._crowded_until_s = self._host.monotonic_s() + REQUEST_S_MAX
+
     def _issue(self) -> None:
         while queue := self._queues[0] or self._queues[1]:
             granted, request = next(iter(queue.items()))
@@ -116,6 +133,8 @@ class OverloadControl:
                 if not (count := self._rate.take(request.wanted, request.work_s)):
                     return
                 granted.set_result(count)
+                if count < request.wanted:
+                    self._wanted_until_s = self._host.monotonic_s() + _END_AFTER_S
                 if queue is self._queues[0]:
                     self._queues.reverse()
             del queue[granted]
@@ -125,5 +144,6 @@ class OverloadControl:
             for granted, request in list(queue.items()):
                 if request.until_s <= now_s and not granted.done():
                     granted.set_result(0)
+                    self._wanted_until_s = now_s + _END_AFTER_S
                 if granted.done():
                     del queue[granted]

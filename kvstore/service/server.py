@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
@@ -94,6 +94,8 @@ class NodeServer:
         self._request_budget = FairShareBudget(requests_bytes)
         self._health = HealthService()
         self._setup_tasks: dict[asyncio.Task[None], None] = {}
+        self.on_activity: Callable[[], None] = lambda: None
+        """Implements `Server.on_activity`."""
         self.links: Final[dict[ServerConnection, None]] = {}
         """The open connections."""
 
@@ -121,6 +123,7 @@ class NodeServer:
         """Serves a new connection. When descriptors are short, clients are refused but peers are
         still served; when they are too short even for peers, the connection is closed.
         """
+        self.on_activity()
         accepts_clients = can_accept_client(accepted.fileno())
         if not accepts_clients:
             self._limit_log.record_refusal()
@@ -135,6 +138,7 @@ class NodeServer:
             identity=_identity_of(next(iter(methods.values()))),
             admit=self._request_budget.try_reserve,
             release=self._request_budget.release,
+            on_activity=self.on_activity,
         )
         setup = asyncio.get_running_loop().create_task(
             self._set_up_connection(accepted, create_link)

@@ -1,13 +1,15 @@
 /* Did a rejected write fail at a moment at which all reads of its transaction held? Invariant T7.
 
    A transaction has KEYS keys, each in its own partition, of which the last is the primary. It
-   reads any of them, and writes one under a condition. Others put or delete keys WRITES times.
+   reads any of them, and writes any one under a condition, so the model covers each choice of the
+   primary (let_conditions_decide). Others put or delete keys WRITES times.
 
    The intents of others are left out: a prepare or commit that meets one is a conflict (T4), and a
    reread sees it if it has committed (T5). After a conflict, the transaction here simply stops. */
 #include "common.h"
 
-mtype = { rejection_ignores_the_reads, rejection_trusts_absent_keys };
+mtype = { rejection_ignores_the_reads, rejection_trusts_absent_keys,
+          any_condition_is_permanent };
 mtype = { IF_ABSENT, IF_REVISION, FENCE };
 
 byte revision[KEYS];          /* 0: absent */
@@ -18,7 +20,7 @@ bool is_token_outdated;
 byte reads, seen[KEYS];       /* a set of keys, and their revisions */
 byte target;                  /* the key of the write */
 mtype condition;
-bool has_absent_key;
+bool has_absent_key, is_permanent;
 byte locks, unchecked;        /* sets of keys */
 
 bool has_held;                /* the judge: all reads were true while the condition was false */
@@ -100,7 +102,9 @@ init {
   :: target == PRIMARY && reaches_primary && fails -> outcome(rejected_by_the_primary); goto report
   :: d_step {  /* PartitionChanges._attempt checks the reads of its own partition first. */
       target != PRIMARY && !has(locks, target) && is_unchanged(target) && fails ->
-      printf("the prepare is rejected\n"); locks = 0
+      printf("the prepare is rejected\n"); locks = 0;
+      is_permanent = condition == FENCE || condition == IF_REVISION && revision[target] > 1 ||
+                     planted(any_condition_is_permanent) && revision[target]
     };
     break
   od;
@@ -110,11 +114,11 @@ init {
   :: else ->
     if
     :: !has_absent_key -> unchecked = reads; !unchecked -> outcome(confirmed_by_a_reread)
-    :: has_absent_key && (condition == FENCE || planted(rejection_trusts_absent_keys)) ->
+    :: has_absent_key && (is_permanent || planted(rejection_trusts_absent_keys)) ->
       /* TxnState.confirm_reads, by rereads or a commit: all reads hold at some later moment (T6). */
       is_unchanged(0) && is_unchanged(1) && is_unchanged(PRIMARY - 1) && is_unchanged(PRIMARY) ->
-      outcome(fence_confirmed)
-    :: has_absent_key && condition != FENCE ->
+      outcome(permanent_failure_confirmed)
+    :: has_absent_key && !is_permanent ->
       atomic { read(target, record); fails_at(record) };  /* explain_rejection */
       commit_reads((fails && (record || !revision[target]))); outcome(confirmed_by_a_commit)
     fi

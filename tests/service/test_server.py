@@ -42,6 +42,17 @@ def health_of(channel: grpc.aio.Channel) -> Any:
     return health_pb2_grpc.HealthStub(channel)
 
 
+async def test_each_connection_and_each_call_lets_the_node_send_overdue_heartbeats() -> None:
+    door, events = LocalServer(), list[None]()
+    door.server.on_activity = lambda: events.append(None)
+    async with door:
+        async with door.channel() as channel:
+            for _ in range(10):
+                await health_of(channel).Check(health_pb2.HealthCheckRequest(), timeout=60)
+            assert len(events) >= 11
+        await until(lambda: len(events) >= 12)
+
+
 # --- health and reflection
 
 

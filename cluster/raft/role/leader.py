@@ -200,6 +200,10 @@ class Leader:
             self._heartbeat_due = bool(state.peers)
         return True
 
+    def request_heartbeats(self) -> None:
+        """Adds heartbeats to the next `Ready`, without advancing time."""
+        self._heartbeat_due = bool(self._state.peers)
+
     def is_active(self, replica: MemberId) -> bool:
         """Returns whether `replica` was heard from within the minimum election timeout."""
         progress = self.progress.get(replica)

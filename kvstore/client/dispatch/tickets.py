@@ -2,14 +2,15 @@
 
 A transaction, a listing or a lock takes several calls, all of which are wasted if the last one
 times out. So such work first waits for a *ticket* from the overloaded node, and is refused if it
-gets none in time. Work that has its ticket is never held back again. A call of one step needs none,
+gets none in time. Work that has its ticket needs no other. A call of one step needs none,
 and neither does a call that ends work or keeps it alive.
 
 Work that is served in time *earns* its client a ticket, as an acknowledgement lets TCP send the
 next packet. So a client keeps as much work going as is being served, whatever a node reports, and
 nodes ration only the increase. If there is evidently more work than that, tickets are earned only
-while the delay is short. The evidence is a recent refusal with further work waiting, or a node at
-which a crowd of clients waits, each of which sees too little to notice.
+while the delay is short. The evidence is a recent refusal with further work waiting, or a *crowded*
+node, at which many clients wait or one reports such a refusal. So established clients also make
+room for a client that starts later.
 
 The tasks of a client share one request to each node, and get their tickets in order of arrival.
 
@@ -100,8 +101,11 @@ class Tickets:
 
     def _has_excess(self) -> bool:
         """Returns whether there is evidently more work than the cluster can serve."""
-        has_just_refused = self._loop.time() < self._refused_s + WORK_S
-        return (has_just_refused and any(self._waiters.values())) or self._health.is_crowded()
+        has_waiters = any(self._waiters.values())
+        return (self._has_just_refused() and has_waiters) or self._health.is_crowded()
+
+    def _has_just_refused(self) -> bool:
+        return self._loop.time() < self._refused_s + WORK_S
 
     def _spend(self) -> bool:
         """Spends a ticket that was earned at an overloaded node. Returns False if there is none."""
@@ -203,6 +207,7 @@ class Tickets:
         request = batch_request(self._routing, 0, [], [])
         request.tickets_wanted, request.ticket_wait_ms = wanted, round(1000 * wait_s)
         request.work_ms = round(1000 * self._work_s)
+        request.has_refused_work = self._has_just_refused()
         timeout_s = wait_s + self._health.timer_s(FAILOVER_S)
         inquiry_s = self._health.failover_timer_s(timeout_s, (address,), 0.0)
         inquiry = self._loop.call_later(inquiry_s, self._look_for_leaders, address)

@@ -21,7 +21,7 @@ from kvstore.client.dispatch.sections import Section
 from kvstore.client.rights import may_read
 from kvstore.client.txn.parts import TxnPart, TxnParts, check_limits
 from kvstore.client.txn.provisional import ProvisionalRevisions
-from kvstore.client.txn.rejections import explain_rejection
+from kvstore.client.txn.rejections import explain_rejection, is_permanent, let_conditions_decide
 from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
 from kvstore.client.txn.two_phase import (
     TwoPhaseCommit,
@@ -42,7 +42,6 @@ from kvstore.codec.transaction import (
     number_operand,
 )
 from kvstore.errors import (
-    Fenced,
     KVStoreError,
     OutcomeUnknown,
     PermissionDenied,
@@ -84,7 +83,7 @@ async def transact_across_partitions(
             found = await read_records(dispatcher, compared_keys, deadline_s)
             holds = all(each.holds_for(found[each.key]) for each in transaction.comparisons)
             branch = transaction.then if holds else transaction.otherwise
-            parts, positions = _parts_of(dispatcher, found, branch)
+            parts, positions = _parts_of(dispatcher, found, branch, in_order=retries.is_ordered)
             if not parts:
                 return TransactionResult(holds, [])
             check_limits(parts, dispatcher.cluster.limits, prefix)
@@ -137,9 +136,8 @@ async def _confirm_rejection(
             raise changed_key_error(changed.removeprefix(prefix))
         return
     await run.wait_until_resolved()
-    # An outdated fencing token stays outdated. The user may be allowed only to write the key.
-    if not isinstance(problem, Fenced) and await may_read(core, key, deadline_s):
-        with suppress(PermissionDenied):
+    if not is_permanent(problem, parts[partition], key) and await may_read(core, key, deadline_s):
+        with suppress(PermissionDenied):  # the user may only write the key
             record = await read_record(dispatcher, key, deadline_s)
             causes, problem = explain_rejection(parts[partition], key, record, prefix)
             checks.setdefault(partition, TxnPart()).comparisons.extend(causes)
@@ -153,7 +151,11 @@ async def _confirm_rejection(
 
 
 def _parts_of(
-    dispatcher: Dispatcher, found: Mapping[bytes, Record | None], branch: Operations
+    dispatcher: Dispatcher,
+    found: Mapping[bytes, Record | None],
+    branch: Operations,
+    *,
+    in_order: bool,
 ) -> tuple[dict[PartitionId, TxnPart], dict[PartitionId, list[int]]]:
     """Splits the operations of `branch` into one transaction part for each partition.
 
@@ -168,6 +170,8 @@ def _parts_of(
         partition = dispatcher.partition_of(written[1])
         parts.setdefault(partition, TxnPart()).add(*written)
         positions.setdefault(partition, []).append(position)
+    if None in found.values() and not in_order:
+        let_conditions_decide(parts)
     return parts, positions
 
 

@@ -6,14 +6,49 @@ The caller may get that error only if the write failed at a moment at which all 
 
 from __future__ import annotations
 
-from kvstore.client.txn.parts import TxnPart
+from kvstore.client.txn.parts import TxnPart, TxnParts
 from kvstore.client.txn.two_phase import changed_key_error
 from kvstore.codec.change import ChangeStatus, Mutation, apply_change
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import Comparison, Relation, Subject, change_of, number_operand
-from kvstore.errors import KVStoreError, condition_failed
+from kvstore.errors import ConditionFailed, Fenced, KVStoreError, condition_failed
 from kvstore.operations.operation import rejection_error
+
+
+def let_conditions_decide(parts: TxnParts) -> None:
+    """Makes a partition with a conditional write the primary, unless one is chosen already.
+
+    The primary's rejection needs no confirmation, which would take another commit if a key was read
+    as absent. The primary also locks nothing, so competing writers fail instead of conflicting.
+    """
+    conditional = [partition for partition in parts if _has_condition(parts[partition])]
+    if conditional and not any(part.comes_last for part in parts.values()):
+        parts[max(conditional)].comes_last = True
+
+
+def _has_condition(part: TxnPart) -> bool:
+    changes = (
+        change_of(kind, argument)
+        for kind, argument in zip(part.kinds, part.arguments, strict=True)
+        if kind == OperationKind.CHANGE
+    )
+    return any(
+        each.if_absent or each.if_revision is not None or each.if_value is not None
+        for each in changes
+    )
+
+
+def is_permanent(problem: KVStoreError, part: TxnPart, key: bytes) -> bool:
+    """Returns whether the write of `key` in `part`, which failed with `problem`, can never succeed.
+
+    An outdated fencing token stays outdated, and a key never returns to an earlier revision.
+    """
+    if not isinstance(problem, ConditionFailed) or part.keys.count(key) != 1:
+        return isinstance(problem, Fenced)
+    position = part.keys.index(key)
+    wanted = change_of(part.kinds[position], part.arguments[position]).if_revision
+    return wanted is not None and 0 < wanted < problem.revision
 
 
 def explain_rejection(

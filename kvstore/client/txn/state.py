@@ -24,7 +24,7 @@ from kvstore.client.txn.large.pieces import TxnSize, is_large, needs_reservation
 from kvstore.client.txn.large.snapshot_check import confirm_in_snapshot
 from kvstore.client.txn.pacing import SLICE_KEYS, in_turns, slices_of
 from kvstore.client.txn.parts import TxnPart, TxnParts
-from kvstore.client.txn.rejections import explain_rejection
+from kvstore.client.txn.rejections import explain_rejection, is_permanent, let_conditions_decide
 from kvstore.client.txn.retries import REJECTION_ERRORS
 from kvstore.client.txn.two_phase import (
     TwoPhaseCommit,
@@ -44,7 +44,6 @@ from kvstore.codec.transaction import (
     encode_transaction,
 )
 from kvstore.errors import (
-    Fenced,
     InvalidArgument,
     KVStoreError,
     OutcomeUnknown,
@@ -122,6 +121,8 @@ class TxnState(TxnContents):
         parts = await self._parts(dispatcher, self._writes.operations)
         if dispatcher.cluster.has_delays and len(parts) > 1:
             await self._take_ticket(parts)
+        if len(parts) > 1 and not in_order and (self._ranges or None in self._read_set.values()):
+            let_conditions_decide(parts)
         large_size = await self._size_if_large(parts)
         if large_size is None and in_order:
             size = size_of(parts.values())
@@ -153,13 +154,13 @@ class TxnState(TxnContents):
         if key is None or not (self._read_set or self._ranges or self._conditions):
             return
         has_revisions = not (self._ranges or self._conditions or None in self._read_set.values())
-        # Unchanged revisions held throughout, and an outdated fencing token stays outdated.
-        is_explained = has_revisions or isinstance(problem, Fenced)
-        if not is_explained and await may_read(self._core, key, self._context[1]):
-            dispatcher, deadline_s = self._context
+        dispatcher, deadline_s = self._context
+        part = parts[dispatcher.partition_of(key)]
+        # Unchanged revisions held throughout.
+        is_explained = has_revisions or is_permanent(problem, part, key)
+        if not is_explained and await may_read(self._core, key, deadline_s):
             with suppress(PermissionDenied):  # the user may only write the key
                 record = await read_record(dispatcher, key, deadline_s)
-                part = parts[dispatcher.partition_of(key)]
                 causes, problem = explain_rejection(part, key, record, self._prefix)
                 self._conditions.extend(causes)
         self.wanted_primary = key, 0  # a lock on the key would turn rejections into conflicts

@@ -72,6 +72,8 @@ calls and log entries, but keeps the keys locked for longer.
 _RESOLVE_EVERY_S = 0.01
 _RESOLVE_TIMEOUT_S: Final = 5.0
 """The timeout for resolving intents after the decision. After that, the nodes take over."""
+_COMMIT_FACTOR: Final = 1.5
+"""In an overload, a commit may take this many times as long as its prepares: queues are growing."""
 _GET: Final = int(OperationKind.GET)
 
 
@@ -169,8 +171,11 @@ class TwoPhaseCommit:
         if self._may_renew():
             key = self._parts[self._primary].key
             self._lease = TxnLease(self._dispatcher, key, self._id, start_index)
+        began_s = self._dispatcher.loop.time()
         try:
             results = await (self._prepare_in_order() if in_order else self._prepare(self._others))
+            if self._dispatcher.cluster.has_delays:
+                self._require_time_to_decide(began_s)
         except BaseException:
             self._stop_renewing()
             if self._dispatcher.closed:
@@ -185,6 +190,14 @@ class TwoPhaseCommit:
             return results | {self._primary: await asyncio.shield(decided)}
         finally:
             del decided  # its error would refer to this frame, and keep the values in a cycle
+
+    def _require_time_to_decide(self, began_s: float) -> None:
+        """Raises Unavailable if an overload would let the commit time out with an unknown outcome.
+        The prepares, which began at `began_s`, show how long a step takes now."""
+        dispatcher, now_s = self._dispatcher, self._dispatcher.loop.time()
+        needed_s = min(_COMMIT_FACTOR * (now_s - began_s), dispatcher.cluster.timer_s(0.0))
+        if dispatcher.cluster.is_overloaded and now_s + needed_s > self._deadline_of(b""):
+            raise not_applied_error(dispatcher, "too little time was left for the commit")
 
     def _may_renew(self) -> bool:
         """Returns whether nodes grant a lease, which is only for users who may write."""

@@ -57,6 +57,8 @@ class ServerConnection(ServerConnectionBase):
     `release` frees the capacity when the call ends.
 
     `identity` names the node and its cluster. Clients get its checksum with the settings.
+
+    `on_activity` is called before each new call, and when the connection closes.
     """
 
     def __init__(
@@ -68,9 +70,11 @@ class ServerConnection(ServerConnectionBase):
         identity: str = "",
         admit: Callable[[str, int], bool] = lambda _peer, _size: True,
         release: Callable[[str, int], None] = lambda _peer, _size: None,
+        on_activity: Callable[[], None] = lambda: None,
     ) -> None:
         super().__init__(_STREAMS_MAX, admit, release)
         self.expected_frame_type = PREFACE
+        self._on_activity = on_activity
         self._refusal = refusal
         self._identity = identity
         self.waits_for_peer = bool(refusal) and not methods
@@ -136,6 +140,7 @@ class ServerConnection(ServerConnectionBase):
 
     def on_new_stream(self, number: int, block: bytes, *, is_last: bool) -> None:
         """Starts the call that the headers in `block` open, or refuses it."""
+        self._on_activity()
         try:
             headers: Mapping[str, str] | HeadersTooLarge = self.header_reader.read(block)
         except HeadersTooLarge as problem:
@@ -253,3 +258,4 @@ class ServerConnection(ServerConnectionBase):
         if self._timeout is not None:
             self._timeout.cancel()
         self._connections.pop(self, None)
+        self.loop.call_soon(self._on_activity)  # the node's own work may have closed the connection

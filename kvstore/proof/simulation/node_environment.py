@@ -93,6 +93,7 @@ class NodeEnvironment:
             level=machine.level,
             traffic=partial(cluster.network.traffic, machine.name),
             cpu_s=machine.cpu.used_s,
+            on_call_start=partial(machine.cpu.charge_batch, loop),
         )
 
     def _channel_opener_for(self, login: Login) -> OpenChannel:

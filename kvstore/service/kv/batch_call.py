@@ -6,12 +6,14 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from kvstore.errors import KVStoreError
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.handler import PendingResponse
 from kvstore.replica.requests import Request
 from kvstore.replica.traces import TracedRequest
 from kvstore.service.kv.batch import BatchReply, response_of, start_traces
 from kvstore.service.node_context import NodeContext
+from kvstore.service.rpc.handlers import as_status
 
 _TICKET_WAIT_S_MAX: Final = 10.0
 _TIMED_BYTES_MAX: Final = 64 << 10
@@ -66,8 +68,12 @@ class BatchCall(PendingResponse):
             self._traced += start_traces(traces, self._request, requests, self.began_s)
 
     def response(self) -> pb.BatchResponse:
-        """Ends the call once all results are in, and returns its response."""
+        """Ends the call once all results are in, and returns its response. Raises CallFailed if
+        the call was refused while it waited for its turn."""
         self._end()
+        self._this_node.host.send_overdue_heartbeats()
+        if (problem := self.future.exception()) is not None:
+            raise as_status(problem) if isinstance(problem, KVStoreError) else problem
         this_node, request = self._this_node, self._request
         this_node.load.record_batch(
             request, self.reply.results, self.began_s, this_node.host.monotonic_s()
@@ -108,6 +114,8 @@ class TicketCall(PendingResponse):
         self._this_node = this_node
         self._request = request
         self._peer = peer
+        if request.has_refused_work:
+            this_node.overload.record_refused_work()
 
     def response(self) -> pb.BatchResponse:
         """Ends the call, and returns the tickets that it has got."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from asyncio import Future, get_running_loop
 from collections.abc import Callable
+from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
 
@@ -11,7 +13,7 @@ from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.handler import PendingResponse
-from kvstore.net.status import PUSHBACK_KEY, Code
+from kvstore.net.status import Code
 from kvstore.service.auth.caller_context import current_restricted_rights
 from kvstore.service.kv.batch import SECTIONS_MAX, submit_sections
 from kvstore.service.kv.batch_call import BatchCall, TicketCall
@@ -28,6 +30,7 @@ from kvstore.service.rpc.handlers import (
     Context,
     Methods,
     as_status,
+    pushback,
     require_cluster,
     require_recovered,
     service_methods,
@@ -57,6 +60,7 @@ class KVService:
         `Watch` streams have fetched and cannot send yet.
         """
         self._this_node = this_node
+        self._turns = this_node.overload.turns
         self._tick_s = tick_ms / 1000
         self._quota = ResponseQuota(responses_bytes)
         self._events = EventCalls(this_node, self._quota, self._tick_s)
@@ -105,7 +109,7 @@ class KVService:
         except KVStoreError as problem:
             raise as_status(problem) from None
         try:
-            self._submit(call, request, context)
+            self._submit_in_turn(call, request, size, context)
         except BaseException:
             call.abandon()
             raise
@@ -130,9 +134,15 @@ class KVService:
         call = self._admit(request, size, context)
         try:
             if is_small(request, size):
-                self._submit(call, request, context)
+                self._submit_in_turn(call, request, size, context)
             else:
-                ticks_left = partial(self._ticks_until, call.began_s + time_left_s(context))
+                if not self._turns.try_start(request, size):
+                    turn: Future[None] = get_running_loop().create_future()
+                    self._wait(request, context, turn, partial(turn.set_result, None))
+                    await turn
+                ticks_left = partial(
+                    self._ticks_until, self._this_node.host.monotonic_s() + time_left_s(context)
+                )
                 waves = WaveSubmitter(
                     self._this_node,
                     call.reply,
@@ -176,9 +186,36 @@ class KVService:
         rejection = admission.admit(peer, requests, size)
         if rejection is not None:
             self._this_node.load.rejected_calls += 1
-            retry_after_ms = round(admission.drains_in_ticks() * self._tick_s * 1000)
-            hint = ((PUSHBACK_KEY, str(retry_after_ms)),)
+            hint = pushback(admission.drains_in_ticks() * self._tick_s)
             raise CallRefused(Code.RESOURCE_EXHAUSTED, rejection, hint)
+
+    def _submit_in_turn(
+        self, call: BatchCall, request: pb.BatchRequest, size: int, context: Context
+    ) -> None:
+        if self._turns.try_start(request, size):
+            self._submit(call, request, context)
+        else:
+            as_caller = partial(copy_context().run, self._submit, call, request, context)
+            self._wait(request, context, call.future, as_caller)
+
+    def _wait(
+        self,
+        request: pb.BatchRequest,
+        context: Context,
+        outcome: Future[None],
+        start: Callable[[], object],
+    ) -> None:
+        """Calls `start` in a later turn of the event loop, or fails `outcome` with a refusal."""
+        meta = self._this_node.host.meta
+        access = meta.access
+
+        def check_and_start() -> None:
+            if meta.access is not access:  # the retry is checked against the new users
+                raise Unavailable("the users or roles have changed while the call waited")
+            self._check(request)
+            start()
+
+        self._turns.wait(request, time_left_s(context), outcome, check_and_start)
 
     def _submit(self, call: BatchCall, request: pb.BatchRequest, context: Context) -> None:
         ticks = int(time_left_s(context) / self._tick_s)

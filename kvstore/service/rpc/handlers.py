@@ -42,6 +42,7 @@ from kvstore.net.status import (
     NUMBER_KEY,
     OUTCOME_KEY,
     PERMISSION_DENIED_REASON,
+    PUSHBACK_KEY,
     REASON_KEY,
     UNAUTHENTICATED_REASON,
     CallFailed,
@@ -134,6 +135,11 @@ class CallRefused(KVStoreError):
         super().__init__(message)
         self.code = code
         self.metadata = metadata
+
+
+def pushback(wait_s: float) -> Metadata:
+    """Returns the trailers that ask a refused caller to wait for `wait_s` before it retries."""
+    return ((PUSHBACK_KEY, str(round(1000 * wait_s))),)
 
 
 def service_methods(descriptor: ServiceDescriptor, *implementations: object) -> Methods:

@@ -20,7 +20,7 @@ from typing import Final
 
 import structlog
 
-_ACCEPTS_AT_ONCE: Final = 64
+ACCEPTS_PER_TURN: Final = 16
 """The listener yields to the event loop after accepting this many connections."""
 _PAUSE_S: Final = 0.5
 _TIMEOUT_S: Final = 5.0
@@ -65,7 +65,7 @@ class Listener:
         asyncio.get_running_loop().add_reader(self._socket, self._accept)
 
     def _accept(self) -> None:
-        for _ in range(_ACCEPTS_AT_ONCE):
+        for _ in range(ACCEPTS_PER_TURN):
             try:
                 accepted, _address = self._socket.accept()
             except BlockingIOError:

@@ -54,6 +54,10 @@ async def transfer(kv, pick):
     await kv.run(move)
 
 
+def hot_update(kv, pick):
+    return kv.update(f"{{hot}}{pick(100_000)}", lambda _old: b"new")
+
+
 async def lock(kv, pick):
     async with kv.lock(f"lock/{pick(1 << 30)}", timeout_s=kv._core.checked_timeout_s(None)):
         pass
@@ -119,6 +123,14 @@ class Load:
     def limit(self, share=SHARE, costs=ALL_WORK):
         for node in self.cluster.nodes:
             node.cpu.limit(share, costs)
+
+    def wait_until_calm(self):
+        """Waits until nobody reports an overload, which would ration a burst from its start."""
+        links = [node.host.links for node in self.cluster.nodes]
+        while any(each.overload_ms for each in links) or any(
+            kv._is_overloaded() for kv in self.clients
+        ):
+            self.stage.wait(0.5)
 
     async def call(self, call, kv):
         began_s, error = self.now_s, None

@@ -7,12 +7,12 @@ import pytest
 
 from kvstore import OutcomeUnknown, Unavailable
 from kvstore.client.admin.health import summarize_health
-from kvstore.proof.judge.finding import Violation
 from tests.simulation.overload.load import (
     CALLS,
     FEW_CALLERS,
     TIMEOUT_S,
     a_load,
+    hot_update,
     listing_at_leaders,
     on_both_listing_paths,
 )
@@ -121,21 +121,12 @@ def test_a_holder_keeps_and_releases_its_lock_and_the_status_names_the_overload(
         assert (status.overloaded_nodes, summarize_health(status).sentence) == ((), "All is well")
 
 
-BEGINS_TOO_MUCH = pytest.mark.xfail(
-    raises=Violation,
-    reason="the work that begins before the excess is evident makes the leader step down",
-)
-
-
-@pytest.mark.parametrize("clients", [FEW_CLIENTS, pytest.param(100, marks=BEGINS_TOO_MUCH)])
+@pytest.mark.parametrize("clients", [FEW_CLIENTS, 100])
 def test_a_hot_partition_is_served_in_a_sudden_burst(clients):
-    def update(kv, pick):
-        return kv.update(f"{{hot}}{pick(100_000)}", lambda _old: b"new")
-
     with a_load(clients, partitions=6) as load:
         load.limit(0.04)
-        capacity = load.repeat(update, FEW_CALLERS, 4)
-        assert load.offer(update, 5 * capacity, BURST_S) >= 0.5 * capacity
+        capacity = load.repeat(hot_update, FEW_CALLERS, 4)
+        assert load.offer(hot_update, 5 * capacity, BURST_S) >= 0.5 * capacity
 
 
 def test_new_clients_are_served_in_a_burst():
@@ -154,10 +145,7 @@ def test_clients_with_a_short_timeout_are_served_in_a_burst():
 
 
 @on_both_listing_paths
-def test_work_goes_on_when_an_overloaded_node_hangs(call, factor, request):
-    if call is CALLS["listing"]:
-        reason = "after the node hangs, the load makes another leader step down"
-        request.applymarker(pytest.mark.xfail(raises=Violation, reason=reason, strict=False))
+def test_work_goes_on_when_an_overloaded_node_hangs(call, factor):
     with a_load(32) as load:
         load.limit()
         load.offer(call, 150 * factor, 5)

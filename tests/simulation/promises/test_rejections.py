@@ -134,6 +134,25 @@ def test_confirming_a_rejection_causes_no_conflict_for_other_rejected_writes(sta
         stage.result(confirming)
 
 
+@pytest.mark.parametrize(
+    ("condition", "commits"), [({"if_revision": 1}, False), ({"if_absent": True}, True)]
+)
+def test_a_rejected_key_is_checked_again_unless_its_revision_is_outdated(stage, condition, commits):
+    caller = stage.program()
+    for value in "ab":
+        caller.run(caller.kv.put(SEAT, value))
+
+    async def book_and_close(txn):  # the second condition keeps CLOSED in the primary partition
+        await txn.get(CLOSED)
+        txn.put(SEAT, "1", **condition)
+        txn.put(CLOSED, "yes", if_absent=True)
+
+    caller.sent.clear()
+    with pytest.raises(ConditionFailed, match=SEAT):
+        caller.run(caller.kv.run(book_and_close))
+    assert any(has_step(OperationKind.COMMIT)(*each) for each in caller.sent) == commits
+
+
 def test_a_user_who_may_only_write_the_rejected_key_gets_its_error():
     with a_stage(auth="on") as stage:
         (token,) = make_users(stage, Role("booker", read=(b"closed/",), write=(b"seat/",)))

@@ -97,7 +97,7 @@ SNAPSHOT_STEP_CLOSE: SnapshotStep
 SNAPSHOT_STEP_TAKE: SnapshotStep
 
 class BatchRequest(_message.Message):
-    __slots__ = ("cluster_id", "map_epoch", "partition_ids", "kinds", "bodies", "traced", "tickets_wanted", "ticket_wait_ms", "work_ms")
+    __slots__ = ("cluster_id", "map_epoch", "partition_ids", "kinds", "bodies", "traced", "tickets_wanted", "ticket_wait_ms", "work_ms", "has_refused_work")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MAP_EPOCH_FIELD_NUMBER: _ClassVar[int]
     PARTITION_IDS_FIELD_NUMBER: _ClassVar[int]
@@ -107,6 +107,7 @@ class BatchRequest(_message.Message):
     TICKETS_WANTED_FIELD_NUMBER: _ClassVar[int]
     TICKET_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     WORK_MS_FIELD_NUMBER: _ClassVar[int]
+    HAS_REFUSED_WORK_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     map_epoch: int
     partition_ids: _containers.RepeatedScalarFieldContainer[int]
@@ -116,7 +117,8 @@ class BatchRequest(_message.Message):
     tickets_wanted: int
     ticket_wait_ms: int
     work_ms: int
-    def __init__(self, cluster_id: _Optional[str] = ..., map_epoch: _Optional[int] = ..., partition_ids: _Optional[_Iterable[int]] = ..., kinds: _Optional[_Iterable[_Union[SectionKind, str]]] = ..., bodies: _Optional[_Iterable[bytes]] = ..., traced: _Optional[_Iterable[_Union[Traced, _Mapping]]] = ..., tickets_wanted: _Optional[int] = ..., ticket_wait_ms: _Optional[int] = ..., work_ms: _Optional[int] = ...) -> None: ...
+    has_refused_work: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., map_epoch: _Optional[int] = ..., partition_ids: _Optional[_Iterable[int]] = ..., kinds: _Optional[_Iterable[_Union[SectionKind, str]]] = ..., bodies: _Optional[_Iterable[bytes]] = ..., traced: _Optional[_Iterable[_Union[Traced, _Mapping]]] = ..., tickets_wanted: _Optional[int] = ..., ticket_wait_ms: _Optional[int] = ..., work_ms: _Optional[int] = ..., has_refused_work: bool = ...) -> None: ...
 
 class Traced(_message.Message):
     __slots__ = ("section", "span")

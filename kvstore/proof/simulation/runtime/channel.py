@@ -186,8 +186,7 @@ class SimulatedChannel:
         reply = partial(network.send_packet, target, source)
 
         def accept(server: SimulatedServer) -> None:
-            server.cpu.charge(server.loop, server.cpu.costs.connection_ns)
-            reply(partial(on_accepted, server))
+            server.accept(partial(reply, partial(on_accepted, server)))
 
         def on_request() -> None:
             server = directory.server_on(target)

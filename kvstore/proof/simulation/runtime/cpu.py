@@ -6,10 +6,13 @@ from dataclasses import dataclass
 from math import ceil
 from typing import Final
 
+from kvstore.generated.kvstore.v1.kv_pb2 import SECTION_KIND_SCAN_MERGED, BatchRequest
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 
 ROUND_NS: Final = 1_000_000
+_SECTIONS_PER_MERGED_SCAN: Final = 4
+"""A merged scan takes about as much CPU time as this many other sections."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +73,14 @@ class SimulatedCpu:
     def charge_round(self, loop: ProcessLoop, entries: int = 0) -> None:
         """Charges a round that has committed `entries` log entries."""
         self.charge(loop, self.costs.round_ns + entries * self.costs.entry_ns)
+
+    def charge_batch(self, loop: ProcessLoop, request: BatchRequest) -> None:
+        """Charges the sections of a `Batch` call that starts. Its arrival has cost `call_ns`."""
+        if self.costs.section_ns or self.costs.byte_ns:
+            merged = request.kinds[:].count(SECTION_KIND_SCAN_MERGED)
+            sections = len(request.kinds) + (_SECTIONS_PER_MERGED_SCAN - 1) * merged
+            sections_ns = sections * self.costs.section_ns
+            self.charge(loop, sections_ns + request.ByteSize() * self.costs.byte_ns)
 
     def charge(self, loop: ProcessLoop, cost_ns: int) -> None:
         """Charges work to the process of `loop`, and stops that process if it is over quota."""

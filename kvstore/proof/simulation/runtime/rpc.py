@@ -23,6 +23,8 @@ from kvstore.proof.simulation.runtime.cpu import SimulatedCpu
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, Login
+from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
+from kvstore.service.rpc.listener import ACCEPTS_PER_TURN
 
 _HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 """Clients call it only with a long, unknown name, to see whether large packets pass."""
@@ -169,10 +171,6 @@ def _suspend() -> Generator[None, None, None]:
     yield
 
 
-_SECTIONS_PER_MERGED_SCAN: Final = 4
-"""A merged scan takes about as much CPU time as this many other sections."""
-
-
 class SimulatedServer:
     """The RPC server of a simulated node, which runs the real handlers. Implements `Server`."""
 
@@ -190,6 +188,8 @@ class SimulatedServer:
         self._connections: list[Callable[[], None]] = []
         self.overload_listeners: dict[Callable[[int], None], None] = {}
         """For each open connection, what sends an announcement to its client."""
+        self.on_activity: Callable[[], None] = lambda: None
+        self._accepts = PerTurnLimiter(ACCEPTS_PER_TURN)
         self.is_open = False
         self.is_serving = False
 
@@ -225,6 +225,21 @@ class SimulatedServer:
         for context in self._streams.values():
             if isinstance(context, PeerStreamContext):
                 context.end_batches()
+
+    def accept(self, reply: Callable[[], None]) -> None:
+        """Accepts a connection, and calls `reply`. If that takes time, only as many connections are
+        accepted in a turn of the event loop as on a real node."""
+
+        async def in_turn() -> None:
+            await self._accepts.enter()
+            self.on_activity()
+            self.cpu.charge(self.loop, self.cpu.costs.connection_ns)
+            reply()
+
+        if self.cpu.costs.connection_ns:
+            self.loop.spawn(in_turn())
+        else:
+            reply()
 
     def attach(self, on_end: Callable[[], None]) -> None:
         """Registers a new connection. `on_end` is called when the process ends."""
@@ -290,13 +305,13 @@ class SimulatedServer:
         respond: Callable[[CallOutcome], None],
     ) -> None:
         handler = self._methods[method]
+        self.on_activity()
         try:
             message, costs = handler.decode(request), self.cpu.costs
             kinds = message.kinds[:] if isinstance(message, BatchRequest) else []
-            merged = kinds.count(SECTION_KIND_SCAN_MERGED)
-            sections = len(kinds) + (_SECTIONS_PER_MERGED_SCAN - 1) * merged
+            merged = SECTION_KIND_SCAN_MERGED in kinds
             check = self.watch_merged_scans(message) if merged and self.watch_merged_scans else None
-            size_ns = sections * costs.section_ns + len(request) * costs.byte_ns
+            size_ns = 0 if kinds else len(request) * costs.byte_ns  # see `charge_batch`
             self.cpu.charge(self.loop, costs.call_ns + size_ns)
             response = await handler.serve(message, context)
             if check is not None:
