@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import io
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -23,11 +22,10 @@ from kvstore.datatools.files.row_layout import (
     RowMapper,
     abbreviated,
 )
+from kvstore.datatools.files.row_padding import SAMPLE_CHARACTERS, UnpaddedLines, sample_from
 
 ROW_CHARACTERS_MAX: Final = 34 << 20
 """The size limit of a row. It fits a 16 MiB value of double quotes, with key and framing."""
-_SNIFFED_CHARACTERS: Final = 1 << 20
-_SNIFFED_LINES: Final = 100
 _DELIMITED_SHARE: Final = 0.75
 """A character in this share of the rows may be the delimiter: the other rows may be mistyped."""
 _SEP_DIRECTIVE: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
@@ -36,10 +34,6 @@ _QUOTED: Final = re.compile(r'(?<![^\t,;|\r\n ])(?:"[^"]*+"?)++|"[^"\r\n]*+"')
 """Text in double quotes. Only a quote at the start of a cell can enclose a line break."""
 _BASE64_CELL: Final = re.compile(re.escape(BASE64_PREFIX) + r'\s*+"[^"]*+"\s*+\}\s*+')
 _NO_QUOTES_HINT: Final = "give --no-quotes if double quotes are ordinary characters in this file"
-_SPACES_WARNING: Final = (
-    "indentation and spaces after delimiters are stored as part of the cells; they are ignored only"
-    " if the file has a header with such a space, as in 'key, value'"
-)
 _APOSTROPHE_WARNING: Final = (
     "some cells have an apostrophe before a formula, which is stored; if `export --spreadsheet`"
     " wrote this file, import it with --spreadsheet"
@@ -120,11 +114,7 @@ def _without_apostrophes(
 def _cells(
     lines: Iterator[str], kind: FileFormat, layout: FileLayout, warn: Callable[[str], None]
 ) -> Iterator[tuple[int, list[str]]]:
-    """Yields the rows that are not empty, each with its line.
-
-    Spaces at the start of a cell belong to the cell, until the header or a space before an opening
-    quote shows that the file is padded with spaces.
-    """
+    """Yields the rows that are not empty, each with its line."""
     before, first = -1, ""
     while _is_empty_line(first, layout):
         before, first = before + 1, next(lines, "")
@@ -137,13 +127,15 @@ def _cells(
     sample = [first]
     if delimiter is None:
         if not layout.header and (len(_delimiters_in(first)) > 1 or first.count('"') % 2):
-            _extend_sample(sample, lines)
+            sample = sample_from(first, lines)
         delimiter = _detect_delimiter(sample, before + 1, layout, warn)
-    reader = _RowReader(chain(sample, lines), before, delimiter, quotes=layout.quotes is not False)
+    quotes = layout.quotes is not False
+    source = UnpaddedLines(chain(sample, lines), delimiter, warn, quotes=quotes)
+    source.is_at_header = layout.header
+    reader = _RowReader(source, before, delimiter, quotes=quotes)
     # Many programs write TSV without quoting. An export, recognized by its TTL column, does quote.
     is_export = first.rstrip().endswith(f"\t{TTL_FIELD}")
     may_be_plain = layout.quotes is None and delimiter == "\t" and not is_export
-    is_header, is_padded = layout.header, False
     while (row := reader.next_row()) is not None:
         if may_be_plain and reader.has_joined_rows(len(row)):
             raise LineError(
@@ -151,14 +143,8 @@ def _cells(
                 f"double quotes join lines that look like rows of their own; {_NO_QUOTES_HINT}, or"
                 " --quotes if they enclose cells",
             )
-        if not is_padded and any(spaces := reader.skipped_spaces(row)):
-            is_padded = reader.has_padded_quote or (is_header and not reader.is_blank)
-            if not is_padded:
-                if any(map(all, zip(spaces, row, strict=True))):
-                    warn(_SPACES_WARNING)
-                row = list(map(str.__add__, spaces, row))
         if any(row) and not reader.is_blank:
-            is_header = False
+            source.is_at_header = False
             yield reader.line, row
         elif len(row) > 1 and row[0]:
             warn("rows of only white space are skipped, unless their cells are in double quotes")
@@ -167,42 +153,32 @@ def _cells(
 class _RowReader:
     """Splits lines into cells, and refuses a row before it takes too much memory."""
 
-    def __init__(self, lines: Iterator[str], before: int, delimiter: str, *, quotes: bool) -> None:
+    def __init__(self, lines: UnpaddedLines, before: int, delimiter: str, *, quotes: bool) -> None:
         """Prepares to parse `lines`. `before` is the number of earlier lines in the file, and
         `quotes` says whether double quotes enclose cells."""
         self.line = before
         """The line in which the current row begins."""
         self.is_blank = False
         """Whether the current row has only white space and delimiters."""
-        self.has_padded_quote = False
-        """Whether `skipped_spaces` has found a space before an opening quote."""
-        self._first_line, self._further_lines = "", io.StringIO()
-        """The text of the current row."""
         self._before = before
         self._delimiter = delimiter
         self._characters = self._delimiters = self._cells = self._lines = 0
         self._delimiter_counts: set[int] = set()
         """How many delimiters the lines of the current row have, except for empty lines."""
-        skips = delimiter not in "\t "  # skip the space in "a", "b"
-        end, opening = re.escape(delimiter), ' *+"' if skips else '"'
-        cell = f'{opening}(?:[^"]++|"")*+"|(?!{opening})[^{end}]*+' if quotes else f"[^{end}]*+"
+        end = re.escape(delimiter)
+        cell = f'"(?:[^"]++|"")*+"|(?!")[^{end}]*+' if quotes else f"[^{end}]*+"
         self._cell = re.compile(f"(?:{cell}){end}")
-        quoted = '(")(?:[^"]++|"")*+"?|' if quotes else "()"
-        self._cell_start = re.compile(f"{end}( *+)(?:{quoted}[^{end}]*+)") if skips else None
         csv.field_size_limit(ROW_CHARACTERS_MAX)
         self._rows = csv.reader(
-            map(self._check_line_limits, lines),
+            map(self._check_line_limits, iter(lambda: lines.read(is_quoted=self._lines > 0), "")),
             delimiter=delimiter,
             strict=True,
-            skipinitialspace=skips,
             quoting=csv.QUOTE_MINIMAL if quotes else csv.QUOTE_NONE,
         )
 
     def next_row(self) -> list[str] | None:
         """Returns the cells of the next row, or None at the end. Raises LineError."""
         self.line = self._before + self._rows.line_num + 1
-        if self._lines > 1:
-            self._further_lines = io.StringIO()
         self._characters = self._delimiters = self._cells = self._lines = 0
         self._delimiter_counts.clear()
         try:
@@ -221,18 +197,6 @@ class _RowReader:
         counts = self._delimiter_counts
         return self._lines > 1 and len(counts) == 1 and min(counts) >= cells - 1
 
-    def skipped_spaces(self, row: list[str]) -> list[str]:
-        """Returns the spaces that were skipped before each cell of the current `row`, if any."""
-        if self._cell_start is None:
-            return []
-        text = self._delimiter + self._first_line + self._further_lines.getvalue()
-        padded = self._delimiter + " "
-        if padded not in text or text.count(padded) == "\n".join(row).count(padded):
-            return []  # any such spaces are within quoted cells
-        cells = self._cell_start.findall(text)
-        self.has_padded_quote = ' "' in text and any(map(all, cells))
-        return [spaces for spaces, _quote in cells]
-
     def _check_line_limits(self, text: str) -> str:
         self._characters += len(text)
         if self._characters > ROW_CHARACTERS_MAX:
@@ -246,10 +210,6 @@ class _RowReader:
         if self._delimiters >= COLUMNS_MAX:  # most of them may be within quoted cells
             # Every line of a row but the first begins within a quoted cell.
             self._count_cells(f'"{text}' if self._lines else text)
-        if self._lines:
-            self._further_lines.write(text)
-        else:
-            self._first_line = text
         self._lines += 1
         self.is_blank = not text.replace(self._delimiter, "").strip()
         if delimiters or text.strip():
@@ -273,22 +233,15 @@ def _is_empty_line(text: str, layout: FileLayout) -> bool:
 
 def _delimiters_in(text: str) -> list[str]:
     """Returns the usual delimiters that occur in `text` outside double quotes, a tab first."""
-    bare = _QUOTED.sub("", text[:_SNIFFED_CHARACTERS])
+    bare = _QUOTED.sub("", text[:SAMPLE_CHARACTERS])
     return [each for each in "\t,;|" if each in bare]
-
-
-def _extend_sample(sample: list[str], lines: Iterator[str]) -> None:
-    while len(sample) < _SNIFFED_LINES and sum(map(len, sample)) < _SNIFFED_CHARACTERS:
-        if not (text := next(lines, "")):
-            return
-        sample.append(text)
 
 
 def _detect_delimiter(
     sample: list[str], line: int, layout: FileLayout, warn: Callable[[str], None]
 ) -> str:
     """Returns the delimiter of the rows in the lines `sample`. Of several, a tab wins."""
-    rows = re.split("[\r\n]+", _QUOTED.sub("", "".join(sample)[:_SNIFFED_CHARACTERS]))
+    rows = re.split("[\r\n]+", _QUOTED.sub("", "".join(sample)[:SAMPLE_CHARACTERS]))
     in_first = _delimiters_in(rows[0]) or [","]
     whole = [row for row in rows[:-1] if row.strip(" ")]
     enough = _DELIMITED_SHARE * len(whole)
@@ -304,16 +257,18 @@ def _detect_delimiter(
 
 
 def _column_names(row: list[str], line: int, mapper: RowMapper) -> list[str]:
-    """Returns the column names in `row`. Raises LineError if one is missing or repeated."""
+    """Returns the column names in `row`. Raises LineError if the import needs a column that is
+    missing or has no name of its own."""
     names = [name.strip() for name in row]
     while names and not names[-1]:
         names.pop()
     names = mapper.field_names(names)
     for name, times in Counter(names).items():
-        if times > 1:
-            raise LineError(
-                line, f"{times} columns have the name {abbreviated(name)!r}: give each its own"
-            )
+        if times > 1 and mapper.uses(name):
+            advice = "give each its own"
+            if mapper.value_field is None:
+                advice += ", or store one other column with --value"
+            raise LineError(line, f"{times} columns have the name {abbreviated(name)!r}: {advice}")
     try:
         nested = [each for each in mapper.key_fields if each.partition(".")[0] in names]
         mapper.to_entry(dict.fromkeys(names + nested, "1"))

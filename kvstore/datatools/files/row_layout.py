@@ -138,6 +138,13 @@ class RowMapper:
         """The names of the fields that make up the key."""
         return [name for _text, name in self._parts if name]
 
+    def uses(self, column: str) -> bool:
+        """Returns whether an import reads a table's `column`."""
+        if self.value_field is None:
+            return True
+        fields = [name.casefold() for name in (*self.key_fields, self.value_field, TTL_FIELD)]
+        return any(f"{name}.".startswith(f"{column.casefold()}.") for name in fields)
+
     def field_names(self, columns: Sequence[str]) -> list[str]:
         """Returns the fields that a table's `columns` stand for: "Key" may stand for "key"."""
         if (self._key, self.value_field) != ("key", "value"):

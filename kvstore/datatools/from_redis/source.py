@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import ssl
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
@@ -11,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 from redis import exceptions
-from redis.asyncio import Redis
+from redis.asyncio import Redis, SSLConnection
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
@@ -103,6 +104,15 @@ class SourceKey(NamedTuple):
 
 class KeyChanged(Exception):
     """A collection was deleted or replaced while it was being copied."""
+
+
+class _TlsConnection(SSLConnection):
+    """Verifies certificates as redis-cli does. From 3.13 on, Python is stricter by default, and
+    refuses the CA that a plain `openssl req -x509` makes."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self.ssl_context.get().verify_flags &= ~ssl.VERIFY_X509_STRICT
 
 
 class RedisSource:
@@ -326,6 +336,8 @@ class RedisSource:
             retry=Retry(NoBackoff(), 1),
             **options,
         )
+        if address.tls_files is not None:
+            client.connection_pool.connection_class = _TlsConnection
         client.response_callbacks.clear()
         return client
 

@@ -77,6 +77,13 @@ def test_a_dump_of_consul_is_decoded_and_may_get_a_prefix(tmp_path: Path) -> Non
     assert found == [(b"old/db/", b""), (b"old/db/host", b"\xffalpha")]
 
 
+def test_the_advice_for_a_consul_file_without_flags_leads_to_decoded_values(tmp_path: Path) -> None:
+    path, entry = tmp_path / "seed", {"key": "greeting", "value": "aGVsbG8="}
+    assert "map(.flags = 0)" in refusal(path, json.dumps([entry]), dump=DumpFormat.CONSUL)
+    found = pairs(path, json.dumps([entry | {"flags": 0}]), FileLayout(dump=DumpFormat.CONSUL))
+    assert found == [(b"greeting", b"hello")]
+
+
 @pytest.mark.parametrize(
     ("name", "dump", "warning"),
     [

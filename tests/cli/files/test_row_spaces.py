@@ -4,7 +4,7 @@ import csv
 import io
 import random
 import re
-from itertools import islice
+from itertools import islice, permutations
 
 import pytest
 
@@ -90,6 +90,9 @@ def test_ditto_marks_in_tsv_are_refused_whatever_the_earlier_cells_hold(tmp_path
         '"key"; "value"\na; 1\nb; "2"\n',
         'key,value\na, "1"\nb, 2\n',
         "  key,value\n  a,1\n  b,2\n",
+        "key   , value\na     , 1\nb     , 2   \n",
+        'key   ,value\r\n"a"   ,"1"  \r\nb     ,2',
+        'key,value\na, 1\nb, "2"\n',
     ],
 )
 def test_padding_is_ignored_if_the_header_or_a_quoted_cell_has_it(tmp_path, capsys, text):
@@ -100,9 +103,33 @@ def test_padding_is_ignored_if_the_header_or_a_quoted_cell_has_it(tmp_path, caps
 def test_stored_spaces_before_text_cause_a_warning(tmp_path, capsys):
     path = tmp_path / "a.csv"
     assert read(path, "key,value\na,    x\n a, \n") == {"a": "    x", " a": " "}
-    assert "spaces after delimiters are stored" in capsys.readouterr().err
+    assert "spaces around cells are stored" in capsys.readouterr().err
     assert read(path, "key,value\na, 1\nb, 2\n") == {"a": " 1", "b": " 2"}
-    assert capsys.readouterr().err.count("spaces after delimiters are stored") == 1
+    assert capsys.readouterr().err.count("spaces around cells are stored") == 1
+
+
+def test_stored_spaces_after_text_cause_a_warning(tmp_path, capsys):
+    assert read(tmp_path / "a.csv", "a  ,1\nbcd,2\n", header=False) == {"a  ": "1", "bcd": "2"}
+    assert "spaces around cells are stored" in capsys.readouterr().err
+
+
+def test_the_order_of_the_rows_does_not_change_their_cells(tmp_path):
+    rows = {"a, 1": "1", "b , 2": "2", 'c, " Hello ,\n , ""world"" " ': ' Hello ,\n , "world" '}
+    for order in permutations(rows):
+        found = read(tmp_path / "a.csv", "\n".join(order), header=False, delimiter=",")
+        assert found == {row[0]: value for row, value in rows.items()}
+
+
+def test_a_quoted_cell_beyond_the_sample_does_not_change_the_rule(tmp_path):
+    text = "".join(f"{number}, x\n" for number in range(200)) + 'a, "b"\nc, x\n'
+    assert set(read(tmp_path / "a.csv", text, header=False).values()) == {" x", ' "b"'}
+
+
+def test_only_the_columns_that_an_import_uses_need_names_of_their_own(tmp_path):
+    path, text = tmp_path / "a.csv", "id,note,note,,,name\n1,a,b,c,d,Ada\n"
+    assert read(path, text, key="id", value="name") == {"1": "Ada"}
+    for layout in ({}, {"value": "NOTE"}, {"value": "note.text"}):
+        assert "2 columns have the name 'note'" in refusal(path, text, key="id", **layout)
 
 
 def test_a_space_after_the_last_delimiter_is_no_cell(tmp_path):

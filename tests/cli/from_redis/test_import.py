@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import ssl
+import subprocess
 import time
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -410,6 +412,30 @@ def test_tls_checks_the_certificate_of_the_server(run: Import, kv: Client, tmp_p
         run.url += f"?ssl_ca_certs={tmp_path}/ca.pem"
         assert run() == 0
     assert kv.get("redis/0/key") == b"v"
+
+
+def test_a_ca_that_openssl_has_made_passes_the_strict_defaults_of_python_3_13(
+    run: Import, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def strict_context() -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", strict_context)
+    (tmp_path / "names").write_text(f"subjectAltName=IP:{HOST}")
+    new_key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout"
+    for line in (
+        f"req -x509 {new_key} ca.key -out ca.pem -subj /CN=ca",
+        f"req {new_key} server.key -out server.csr -subj /CN=server",
+        "x509 -req -in server.csr -CA ca.pem -CAkey ca.key -set_serial 1 -extfile names -out server.pem",
+    ):
+        subprocess.run(["openssl", *line.split()], cwd=tmp_path, check=True, capture_output=True)
+    plain_port, port = free_ports(HOST, 2)
+    options = f"--tls-port {port} --tls-cert-file server.pem --tls-key-file server.key"
+    with redis_server(tmp_path, *options.split(), "--tls-auth-clients", "no", port=plain_port):
+        run.url = f"rediss://{HOST}:{port}?ssl_ca_certs={tmp_path}/ca.pem"
+        assert run() == 0
 
 
 def test_a_cluster_node_and_a_stopped_server_are_explained(run: Import, tmp_path: Path) -> None:
