@@ -122,12 +122,24 @@ def _record_unreachable_nodes(planner: PlannerState) -> None:
                 f"{', '.join(names)} are unreachable at once, which looks like a network"
                 f" partition, so none is replaced"
             )
-        elif node not in planner.dead:
+        elif node in planner.dead:
+            continue
+        elif _has_spare_nodes(planner, node):
             after_s = planner.settings.replace_after_s
             reason = f"it is unreachable; after {after_s:g} s its partitions move to other nodes"
         else:
-            continue
+            reason = (
+                "it is unreachable, and no spare node can take its partitions: start it again, or"
+                " add a node"
+            )
         planner.record_blocked(node.replica, reason)
+
+
+def _has_spare_nodes(planner: PlannerState, node: NodeInfo) -> bool:
+    """Returns whether each partition of `node` has another node that could take its replica."""
+    active = {each.replica for each in planner.active if each is not node}
+    held = (planner.map.partitions[each] for each in planner.map.partitions_of(node.replica))
+    return all(active.difference(info.replicas) for info in held)
 
 
 def _cancel_stuck_moves(planner: PlannerState) -> Iterator[CancelMove]:

@@ -110,7 +110,12 @@ def run_reporting_errors(work: Callable[[], int]) -> int:
 
 def report_missing_key(key: bytes) -> int:
     """Prints that `key` does not exist, and returns exit code 1."""
-    print_message(f"there is no key {shortened(key)}")
+    hint = ""
+    if key.endswith(b"*"):
+        hint = (
+            f"; * is no pattern, but kvstore scan --prefix {shortened(key.rstrip(b'*'))} lists keys"
+        )
+    print_message(f"there is no key {shortened(key)}{hint}")
     return ExitCode.NO
 
 

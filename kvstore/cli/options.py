@@ -19,6 +19,7 @@ from kvstore.cluster.ids import META_GROUP, GroupId, partition_of
 from kvstore.codec.text import to_json
 from kvstore.console.mistakes import STRICT_VARIABLE, warn
 from kvstore.console.printing import print_message, write_json, write_line, write_table, write_value
+from kvstore.console.terminal import write_wrapped
 from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
 from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
@@ -422,7 +423,7 @@ def write_rows(
     for cells in formatted:
         words = [cell.replace(" ", ",") for cell in cells]
         pairs = map("=".join, zip(keys[names:], words[names:], strict=True))
-        write_line(" ".join([*filter(None, [kind]), *words[:names], *pairs]))
+        write_wrapped(" ".join([*filter(None, [kind]), *words[:names], *pairs]))
 
 
 def as_record(value: Any, **names: str) -> dict[str, Any]:

@@ -13,9 +13,9 @@ from kvstore.client.admin.health import (
     describe_faulty_links,
     describe_survival,
     summarize_health,
-    unreachable_state,
 )
 from kvstore.client.admin.hot_keys import HotKey
+from kvstore.client.admin.node_state import node_state
 from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.cluster.errors import BAD_LINKS, REJOINING
@@ -152,7 +152,7 @@ def _node_record(
     return {
         "name": node.node_id,
         "address": node.address,
-        "state": _state(status, node, is_draining=bool(placement and placement.is_draining)),
+        "state": node_state(status, node),
         "notes": [*notes, *(node.warnings or ())],
         "zone": placement.zone if placement else "",
         "leads": counts.leads[node.node_id],
@@ -172,18 +172,6 @@ def _node_record(
         "per_s": activity and _rounded(sum(rate.per_s for rate in activity.rates.values())),
         "sync_ms": activity and _rounded(activity.log_write.p99_ms),
     }
-
-
-def _state(status: ClusterStatus, node: NodeStatus, *, is_draining: bool) -> str:
-    if not node.is_reachable:
-        return unreachable_state(node)
-    if node.short_of_space:
-        return "full"
-    if node.unfit_reason or node.node_id in status.badly_linked_nodes:
-        return "degraded"
-    if node.overload_ms:
-        return "overloaded"
-    return "draining" if is_draining else "up"
 
 
 class _ReplicaCounts(NamedTuple):

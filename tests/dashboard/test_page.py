@@ -194,7 +194,7 @@ def test_names_of_hot_keys_are_only_text(large: Page) -> None:
     assert large.complaints == []
 
 
-@pytest.mark.parametrize("width", [1024, 1360, 1900, 2560])
+@pytest.mark.parametrize("width", [390, 1024, 1360, 1900, 2560])
 def test_the_page_needs_no_horizontal_scrolling(large: Page, width: int) -> None:
     large.resize(width, 900)
     large.until(f"document.documentElement.clientWidth == {width}")

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.admin.hot import describe_hot_spot, hot_spot_record
 from kvstore.cli.admin.leader_waits import describe_unsettled
-from kvstore.cli.admin.nodes import waiting_reasons
+from kvstore.cli.admin.nodes import as_sentence, waiting_reasons
 from kvstore.cli.admin.status_summary import describe_leads, health_state, print_summary, problems
-from kvstore.cli.exits import ExitCode, print_error
+from kvstore.cli.exits import ExitCode
 from kvstore.cli.fast.short_settings import DEFAULT_ENDPOINTS
 from kvstore.cli.options import (
     Options,
@@ -35,16 +35,19 @@ from kvstore.client.admin.health import (
     describe_survival,
     disk_bound_nodes,
 )
+from kvstore.client.admin.node_state import node_state
 from kvstore.client.admin.security import security_of
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
 from kvstore.codec.text import to_json
 from kvstore.console.printing import (
+    flush_or_discard,
     print_message,
     reporting_applied_write,
     write_json,
     write_line,
     write_table,
 )
+from kvstore.console.terminal import print_wrapped_message, write_wide_table, write_wrapped
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.parsing.values import checked_address, split_list
 
@@ -135,7 +138,9 @@ def add_status(parser: Parser) -> None:
 async def _status_when_caught_up(client: AsyncClient) -> ClusterStatus:
     from kvstore.client.admin.catching_up import wait_caught_up  # noqa: PLC0415 - not for --help
 
-    return await wait_caught_up(client.status, lambda reason: print_message(f"waiting: {reason}"))
+    return await wait_caught_up(
+        client.status, lambda reason: print_wrapped_message(f"waiting: {reason}")
+    )
 
 
 def _status(options: Options, args: Namespace) -> int:
@@ -147,7 +152,8 @@ def _status(options: Options, args: Namespace) -> int:
     else:
         _print_status(options, status)
     if args.check and (wrong := "; ".join(problems(status))):
-        print_error(wrong)
+        flush_or_discard()
+        print_wrapped_message(wrong)
         return ExitCode.NO
     return ExitCode.DONE
 
@@ -205,16 +211,21 @@ def _print_status(options: Options, status: ClusterStatus) -> None:
     flaws = {"degraded": status.is_degraded, "overloaded": bool(status.overloaded_nodes)}
     if status.is_healthy and any(flaws.values()):
         health += ", but " + " and ".join(name for name in flaws if flaws[name])
-    write_line(
+    write_wrapped(
         f"cluster {status.cluster_id}, map epoch {status.epoch}, level {status.level}: {health}"
     )
     cells = dict(_NODE_CELLS)
     if options.output is Output.TABLE:
         cells["leads"] = lambda node: describe_leads(status, node)
+    if sys.stdout.isatty():
+        cells["state"] = lambda node: node_state(status, node)
     nodes = [[cell(node) for cell in cells.values()] for node in status.nodes]
-    write_rows(options.output, "node", tuple(_NODE_CELLS), nodes, names=3)
+    if options.output is Output.TABLE:
+        write_wide_table(tuple(cells), nodes)
+    else:
+        write_rows(options.output, "node", tuple(cells), nodes, names=3)
     for line in _notes(status):
-        write_line(line)
+        write_wrapped(line)
     groups = map(_group_cells, (status.meta, *status.partitions))
     write_rows(options.output, "partition", _GROUP_COLUMNS, groups)
 
@@ -243,7 +254,7 @@ def _notes(status: ClusterStatus) -> Iterator[str]:
         yield f"note: the upgrade is not complete; these nodes run an older release: {older}"
     majority = [f"a majority is missing: {NO_MAJORITY_ADVICE}"] if status.lacks_majority else []
     for reason in (*majority, *waiting_reasons(status.shape)):
-        yield f"note: waiting: {reason}"
+        yield f"note: {as_sentence(reason)}" if sys.stdout.isatty() else f"note: waiting: {reason}"
     for spot in status.hot_spots:
         yield f"note: {describe_hot_spot(spot, len(status.partitions))}"
 

@@ -4,6 +4,8 @@ moving."""
 from __future__ import annotations
 
 import asyncio
+import re
+import sys
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
@@ -17,16 +19,18 @@ from kvstore.cli.options import (
     write_rows,
 )
 from kvstore.cli.parser import Parser
+from kvstore.client.admin.node_state import membership_change, node_state
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
+from kvstore.console.terminal import write_wide_table, write_wrapped
 from kvstore.errors import Unavailable
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient, ClusterStatus, NodeStatus
     from kvstore.client.admin.reshaping import ShapeChange
-    from kvstore.client.admin.status import NodeShape, Shape
+    from kvstore.client.admin.status import Shape
 
-_COLUMNS = ("node", "state", "zone", "partitions", "coming", "leaders", "data MiB", "waits for")
+_COLUMNS = ("node", "state", "zone", "partitions", "coming", "leaders", "data MiB")
 _POLL_S = 0.25
 _OVERLOAD_ADVICE = "the nodes may be overloaded or electing a leader; try a longer --timeout"
 
@@ -34,8 +38,9 @@ _OVERLOAD_ADVICE = "the nodes may be overloaded or electing a leader; try a long
 def add_nodes(parser: Parser) -> None:
     """List the nodes of the cluster, and what each one holds.
 
-    A node is active, or joining until it holds a whole partition, or draining, or silent if it does
-    not answer.
+    A node is joining until it holds a whole partition, and draining while it gives its partitions
+    away. On a terminal, its other states are those of kvstore status, such as up and down. In a
+    pipe and in JSON, they are active, and silent if the node does not respond.
 
       partitions  that it holds
       coming      partitions whose data it is still receiving
@@ -47,8 +52,8 @@ def add_nodes(parser: Parser) -> None:
       kvstore nodes --output table
       kvstore nodes --output json | jq -r '.nodes[] | select(.state == "silent") | .node'
 
-    The command waits up to --timeout for a leader of the meta group. In the simple format, a node
-    that blocks a move has waits_for=see-note, and standard error gives the reason.
+    The command waits up to --timeout for a leader of the meta group. In a pipe, a node that
+    blocks a move has waits_for=see-note, and standard error gives the reason.
 
     JSON: {"nodes": [{"node", "address", "state", "leaders", "data_bytes", "zone", "weight",
     "is_draining", "votes", "partitions", "coming", "silent_s", "waiting"}], "settled", "paused",
@@ -60,52 +65,73 @@ def add_nodes(parser: Parser) -> None:
 def _nodes(options: Options, _args: Namespace) -> None:
     status = _status_with_placement(options)
     placement = require_placement(status)
-    rows = []
-    for node in status.nodes:
-        node_placement = placement.nodes.get(node.node_id)
-        if node_placement is not None:
-            rows.append(
-                (
-                    node,
-                    node_placement,
-                    membership_state(placement, node, node_placement),
-                    _partitions_led(status, node),
-                )
-            )
+    nodes = [node for node in status.nodes if node.node_id in placement.nodes]
     if options.output is Output.JSON:
-        nodes = [
-            {
-                "node": node.node_id,
-                "address": node.address,
-                "state": state,
-                "leaders": leaders,
-                "data_bytes": node.data_bytes,
-                **as_record(node_placement),
-                "waiting": node_placement.waiting or None,
-            }
-            for node, node_placement, state, leaders in rows
-        ]
-        write_json({"nodes": nodes, **_rebalance_record(placement)})
-        return
+        records = [_node_record(status, placement, node) for node in nodes]
+        write_json({"nodes": records, **_rebalance_record(placement)})
+    elif sys.stdout.isatty():
+        _print_for_people(options.output, status, placement, nodes)
+    else:
+        _print_for_scripts(options.output, status, placement, nodes)
+
+
+def _node_record(status: ClusterStatus, placement: Shape, node: NodeStatus) -> dict[str, object]:
+    own = placement.nodes[node.node_id]
+    return {
+        "node": node.node_id,
+        "address": node.address,
+        "state": _state_for_scripts(placement, node),
+        "leaders": _partitions_led(status, node),
+        "data_bytes": node.data_bytes,
+        **as_record(own),
+        "waiting": own.waiting or None,
+    }
+
+
+def _figures(
+    output: Output | None, status: ClusterStatus, placement: Shape, node: NodeStatus
+) -> tuple[object, ...]:
+    own = placement.nodes[node.node_id]
+    data_mib = None if node.data_bytes is None else node.data_bytes >> 20
+    zone = keep_spaces(output, own.zone) or None
+    return zone, own.partitions, own.coming, _partitions_led(status, node), data_mib
+
+
+def _print_for_people(
+    output: Output | None, status: ClusterStatus, placement: Shape, nodes: list[NodeStatus]
+) -> None:
+    output = output or Output.TABLE
+    rows = [
+        (node.node_id, node_state(status, node), *_figures(output, status, placement, node))
+        for node in nodes
+    ]
+    if output is Output.TABLE:
+        write_wide_table(_COLUMNS, rows)
+    else:
+        write_rows(output, "", _COLUMNS, rows, names=2)
+    for reason in waiting_reasons(placement):
+        write_wrapped(f"note: {as_sentence(reason)}")
+
+
+def _print_for_scripts(
+    output: Output | None, status: ClusterStatus, placement: Shape, nodes: list[NodeStatus]
+) -> None:
     # The simple format has one line for each node, and no room for a sentence in a cell.
-    is_simple = options.output is not Output.TABLE
-    cells = [
+    is_simple = output is not Output.TABLE
+    reasons = [placement.nodes[node.node_id].waiting for node in nodes]
+    rows = [
         (
             node.node_id,
-            state,
-            keep_spaces(options.output, node_placement.zone) or None,
-            node_placement.partitions,
-            node_placement.coming,
-            leaders,
-            None if node.data_bytes is None else node.data_bytes >> 20,
-            "see-note" if node_placement.waiting and is_simple else node_placement.waiting or None,
+            _state_for_scripts(placement, node),
+            *_figures(output, status, placement, node),
+            "see-note" if reason and is_simple else reason or None,
         )
-        for node, node_placement, state, leaders in rows
+        for node, reason in zip(nodes, reasons, strict=True)
     ]
-    write_rows(options.output, "", _COLUMNS, cells, names=2)
-    for node, node_placement, _state, _leaders in rows:
-        if node_placement.waiting and is_simple:
-            print_message(f"note: node {node.node_id}: {node_placement.waiting}")
+    write_rows(output, "", (*_COLUMNS, "waits for"), rows, names=2)
+    for node, reason in zip(nodes, reasons, strict=True):
+        if reason and is_simple:
+            print_message(f"note: node {node.node_id}: {reason}")
     if placement.waiting:
         write_line(f"note: {placement.waiting}")
 
@@ -148,17 +174,14 @@ def require_placement(status: ClusterStatus) -> Shape:
     return status.shape
 
 
-def membership_state(placement: Shape, node: NodeStatus, node_placement: NodeShape) -> str:
+def _state_for_scripts(placement: Shape, node: NodeStatus) -> str:
     """Returns the state of a node: "silent" (unreachable), "draining", "joining" or "active"."""
-    if not node.is_reachable:
-        return "silent"
-    if node_placement.is_draining:
-        return "draining"
-    return (
-        "joining"
-        if node_placement.partitions == node_placement.coming and not placement.is_settled
-        else "active"
-    )
+    return (membership_change(placement, node) or "active") if node.is_reachable else "silent"
+
+
+def as_sentence(reason: str) -> str:
+    """Rewords a reason such as "n1: it is full" for people: "n1 is full"."""
+    return re.sub(r"^(\S+): it ", r"\1 ", reason)
 
 
 def _partitions_led(status: ClusterStatus, node: NodeStatus) -> int:
@@ -191,7 +214,7 @@ def _status(options: Options, _args: Namespace) -> int:
         state = "settled" if placement.is_settled else f"moves under way: {placement.moves}"
         write_line(f"{state}{'; balance is paused' if placement.is_paused else ''}")
         for reason in reasons:
-            write_line(f"waiting: {reason}")
+            write_wrapped(f"waiting: {as_sentence(reason) if sys.stdout.isatty() else reason}")
     return ExitCode.DONE if placement.is_settled else ExitCode.NO
 
 

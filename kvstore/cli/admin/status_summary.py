@@ -11,7 +11,8 @@ from kvstore.client.admin.health import (
     summarize_health,
     unreachable_state,
 )
-from kvstore.console.printing import write_line, write_table
+from kvstore.client.admin.node_state import node_state
+from kvstore.console.terminal import write_wide_table, write_wrapped
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, NodeStatus
@@ -22,14 +23,14 @@ _TIME_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
 def print_summary(status: ClusterStatus, notes: Iterable[str]) -> None:
-    """Prints a summary of the cluster's health, an 80-column table of its nodes, and `notes`."""
+    """Prints a summary of the cluster's health, a table of its nodes, and `notes`."""
     verdict = summarize_health(status)
     for line in (verdict.sentence, *verdict.more):
-        write_line(line)
-    write_table(_COLUMNS, (_cells(status, node) for node in status.nodes))
+        write_wrapped(line)
+    write_wide_table(_COLUMNS, (_cells(status, node) for node in status.nodes))
     for line in notes:
-        write_line(line)
-    write_line("For all figures and partitions: kvstore status --output table")
+        write_wrapped(line)
+    write_wrapped("For all figures and partitions: kvstore status --output table")
 
 
 def problems(status: ClusterStatus) -> Iterator[str]:
@@ -49,7 +50,7 @@ def problems(status: ClusterStatus) -> Iterator[str]:
 
 
 def health_state(node: NodeStatus) -> str:
-    """Returns the node's state for display: "rejoining", "late", "down", "full" or "up"."""
+    """Returns the node's state for scripts: "rejoining", "late", "down", "full" or "up"."""
     return unreachable_state(node) if node.problem else "full" if node.short_of_space else "up"
 
 
@@ -64,7 +65,7 @@ def _cells(status: ClusterStatus, node: NodeStatus) -> tuple[object, ...]:
     return (
         node.node_id,
         node.address or "-",
-        health_state(node),
+        node_state(status, node),
         describe_leads(status, node),
         _in_units(node.data_bytes, _SIZE_UNITS),
         _in_units(node.free_bytes or None, _SIZE_UNITS),

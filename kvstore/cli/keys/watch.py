@@ -76,10 +76,10 @@ def _watch(options: Options, args: Namespace) -> int:
             "--cursor resumes a watch, and --snapshot starts with the existing keys: give only"
             " one of them"
         )
-    if (args.prefix or b"").endswith(b"*"):
-        plain = shortened(args.prefix.rstrip(b"*"))
+    if (selected := args.prefix or args.key or b"").endswith(b"*"):
+        plain, name = shortened(selected.rstrip(b"*")), "--prefix" if args.prefix else "KEY"
         print_message(
-            f"--prefix takes no pattern; if * is not part of the keys, use --prefix {plain}"
+            f"{name} takes no pattern; if * is not part of the keys, use --prefix {plain}"
         )
 
     async def work(client: AsyncClient) -> None:

@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from kvstore.cli.admin.nodes import membership_state
-from kvstore.client.admin.health import HealthSummary, summarize_health, unreachable_state
+from kvstore.client.admin.health import HealthSummary, summarize_health
 from kvstore.client.admin.hot_keys import HotBy, HotKey
+from kvstore.client.admin.node_state import node_state
 from kvstore.client.admin.security import SecuritySummary, security_of
 from kvstore.client.admin.status import ClusterStatus, NodeStatus
 from kvstore.dashboard.activity import (
@@ -163,7 +163,7 @@ def _node_figures(
     figures = NodeFigures(
         node.node_id,
         node.address,
-        _state_of_node(status, node),
+        node_state(status, node),
         leads,
         max(lags, default=0),
         node.free_bytes or None,
@@ -183,22 +183,6 @@ def _node_figures(
         memory_bytes=activity.memory_bytes,
         connections=activity.connections,
     )
-
-
-def _state_of_node(status: ClusterStatus, node: NodeStatus) -> str:
-    if not node.is_reachable:
-        return unreachable_state(node)
-    if node.short_of_space:
-        return "full"
-    if node.node_id in status.badly_linked_nodes:
-        return "degraded"
-    if node.unfit_reason or node.overload_ms:
-        return "unfit" if node.unfit_reason else "overloaded"
-    own = status.shape.nodes.get(node.node_id) if status.shape else None
-    if status.shape is None or own is None:
-        return "up"
-    state = membership_state(status.shape, node, own)
-    return "up" if state == "active" else state
 
 
 def _leaderless_and_busiest_first(partition: PartitionFigures) -> tuple[bool, float, int]:

@@ -85,7 +85,7 @@ export class Chart {
   }
 
   drawGrid(ticks, y, x, from, to, width, height) {
-    const times = timeTicks(from, to);
+    const times = timeTicks(from, to, width < 480 ? 2 : 6);
     const labels = [
       ...ticks.map((tick) => [MARGIN.left - 8, y(tick) + 4, "end", this.show(tick)]),
       ...times.map((when) => [x(when), height - 4, "middle", time(when, to - from < 200)]),
@@ -164,8 +164,8 @@ const logTicks = (values, least) => {
   return Array.from({ length: high - low + 1 }, (_, place) => 10 ** (low + place));
 };
 
-const timeTicks = (from, to) => {
-  const step = [10, 30, 60, 180].find((each) => (to - from) / each <= 6) ?? 180;
+const timeTicks = (from, to, most) => {
+  const step = [10, 30, 60, 180, 300].find((each) => (to - from) / each <= most) ?? 300;
   const ticks = [];
   for (let when = Math.ceil(from / step) * step; when < to - step / 6; when += step)
     ticks.push(when);

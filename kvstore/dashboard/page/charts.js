@@ -35,7 +35,7 @@ const charts = [
     title: "Refused per second",
     show: number,
     least: 3,
-    lines: [{ field: "refused", name: "groups of operations", look: "refused" }],
+    lines: [{ field: "refused", name: "requests", look: "refused" }],
   }),
 ];
 

@@ -19,12 +19,18 @@ let shown = null;
 let heardAt = 0;
 let askedInVain = false;
 
+// Puts backticks around flags and around a final command, unless they have some already.
+const withCode = (text) =>
+  text.replace(/`[^`]+`|kvstore [^`:;,]*$|--[a-z][a-z-]*/g, (code) =>
+    code.startsWith("`") ? code : `\`${code}\``,
+  );
+
 export const showHeadline = (state) => {
   shown = state;
   heardAt = performance.now();
   const cluster = state.cluster;
   // Advice may end in a command, so each piece gets its own paragraph.
-  const more = [...state.verdict.more, cluster?.survival].filter(Boolean);
+  const more = [...state.verdict.more, cluster?.survival].filter(Boolean).map(withCode);
   fill(state.verdict.mood, state.verdict.sentence, more);
   setText(byId("cluster-facts"), cluster === null ? "" : facts(state));
 };

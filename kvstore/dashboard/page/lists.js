@@ -5,7 +5,7 @@ import { byId, el, setAttribute, setChildren, setProse, setText } from "./dom.js
 import { count, number, time } from "./format.js";
 
 const REASONS = {
-  not_leader: "another node leads; clients fail over",
+  not_leader: "another node leads, so the client asks that one",
   unavailable: "no leader or no majority within reach",
   overloaded: "a queue was full",
   queue_full: "the node had too much to do",
@@ -56,7 +56,7 @@ export const showBalance = (state) => {
 export const showRefusals = (refusals) => {
   const found = Object.entries(refusals).filter(([, times]) => times > 0);
   const lines = found.length
-    ? found.map(([reason, times]) => `${number(times)} × ${reason}: ${REASONS[reason] ?? reason}`)
+    ? found.map(([reason, times]) => `${number(times)} × ${REASONS[reason] ?? reason}`)
     : ["Nothing was refused in the last quarter of an hour."];
   setLines(byId("refusals"), lines);
 };

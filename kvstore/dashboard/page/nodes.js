@@ -11,8 +11,10 @@ const STATES = {
   full: "! full",
   late: "? late",
   degraded: "! degraded",
+  unfit: "! unfit",
   overloaded: "! overloaded",
-  draining: "→ emptying",
+  draining: "→ draining",
+  joining: "→ joining",
   up: "✓ up",
 };
 const ORDER = Object.keys(STATES);

@@ -1,7 +1,7 @@
 """Removes the padding of CSV: the spaces that people and editors put around cells.
 
-A file is *padded* if its header, or a quoted cell, has spaces around it. Programs write neither, and
-the spaces that they write are data.
+A file is *padded* if its header, or a quoted cell, has spaces around it. Programs write neither,
+and the spaces that they write are data.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ def sample_from(first: str, lines: Iterator[str]) -> list[str]:
 class UnpaddedLines:
     """The lines of a CSV file, without the spaces around cells if the file is padded.
 
-    That is decided once, from a sample that begins at the first line with such spaces. Earlier lines
-    are the same either way, so the decision holds for the whole file.
+    That is decided once, from a sample that begins at the first line with such spaces. Earlier
+    lines are the same either way, so the decision holds for the whole file.
     """
 
     def __init__(

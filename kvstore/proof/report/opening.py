@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from kvstore.codec.text import to_cell
@@ -56,16 +57,22 @@ def render_header(data: ReportData) -> str:
         tag("p", escaped(f"Durability: {data.durability}."), id="durability"),
         tag("p", escaped(truncate(f"Node versions: {versions}.")), id="versions"),
     ]
-    parts += [
-        tag("p", escaped(truncate(f"Not done: {sentence}.")), class_="soft")
-        for sentence in data.events.omissions[:_LISTED_MAX]
-    ]
     if run.interrupted:
         text = f"The run was interrupted; {format_duration(run.duration_s)} were asked for."
         parts.append(tag("p", escaped(text), class_="notice"))
     if run.trouble is not None:
         parts.append(tag("p", escaped(truncate(f"Trouble: {run.trouble}")), class_="notice"))
-    return tag("header", *parts, _render_key_figures(data), class_=verdict.value)
+    parts += _render_key_figures(data), _render_omissions(data.events.omissions)
+    return tag("header", *parts, class_=verdict.value)
+
+
+def _render_omissions(omissions: Sequence[str]) -> str:
+    """Renders a folded list of the faults, workloads and options that the run left out."""
+    if not omissions:
+        return ""
+    items = (tag("li", escaped(truncate(each))) for each in omissions[:_LISTED_MAX])
+    label = tag("summary", f"What this run left out ({len(omissions)})")
+    return tag("details", label, tag("ul", *items), id="omissions")
 
 
 def _explain_verdict(judgement: Judgement) -> str:
@@ -91,7 +98,8 @@ def _render_key_figures(data: ReportData) -> str:
             f"{sum(reads.values()):,}",
             truncate(", ".join(f"{number:,} {level}" for level, number in reads.items()), 100),
         ),
-        ("no answer", f"{summary.unknown:,}", f"{summary.refused:,} refused"),
+        ("unknown outcome", f"{summary.unknown:,}", "may have been applied"),
+        ("failed without effect", f"{summary.refused:,}", "including expected conflicts"),
         (
             "latency p99" if ok >= _P99_SAMPLES_MIN else "highest latency",
             format_ms(latency.p99_ms),

@@ -112,7 +112,7 @@ def test_scripts_get_a_line_for_each_node_and_partition(status: Status) -> None:
     kinds = [line.split()[0] for line in lines]
     assert kinds == [*["node"] * 3, "survival:", "security:", "note:", *["partition"] * 2]
     assert status(found, "--check").out == piped
-    assert status(found, "--output", "simple", terminal=True).out == piped
+    assert status(found, "--output", "simple", terminal=True).out.split() == piped.split()
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ def test_every_output_says_what_the_cluster_survives(status: Status) -> None:
     line = "survives the loss of any one node, but not of zone a (2 partitions)"
     for terminal in (True, False):
         finished = status(found, "--check", terminal=terminal)
-        assert (finished.code, line in finished.out.decode()) == (0, True)
+        assert (finished.code, line in " ".join(finished.out.decode().split())) == (0, True)
     assert json.loads(status(found, "--output", "json").out)["survival"] == {
         "summary": line,
         "unavailable": [],
@@ -233,3 +233,62 @@ def test_nodes_prints_what_a_node_waits_for_as_a_sentence(command, monkeypatch) 
     rows = finished.out.decode().splitlines()
     assert [row.rpartition(" waits_for=")[2] for row in rows] == ["-", "see-note", "-"]
     assert finished.err == "kvstore: note: node n2: it is unreachable; start it\n"
+
+
+def troubled(host: str) -> ClusterStatus:
+    """Returns a cluster with a node that is down, long advice, and addresses that end in `host`."""
+    found = cluster_of(down="n2")
+    shapes = dict(found.shape.nodes)
+    shapes["n2"] = replace(shapes["n2"], waiting="it is unreachable, and " + "so on " * 30)
+    return replace(
+        found,
+        nodes=tuple(replace(each, address=f"{each.node_id}.{host}:7001") for each in found.nodes),
+        shape=replace(found.shape, nodes=shapes),
+        read_only=(ReadOnlyPrefix(b"my app/", b"me", "a restore is replacing these keys"),),
+    )
+
+
+@pytest.fixture
+def on_terminal(command: Command, monkeypatch: pytest.MonkeyPatch) -> Callable[..., list[str]]:
+    """Runs a command in 80 columns, on a cluster in the given state, and returns all its lines."""
+
+    def run(found: ClusterStatus, line: str) -> list[str]:
+        with monkeypatch.context() as patch:
+            patch.setattr(Options, "run", lambda _self, _work: found)
+            patch.setattr(type(sys.stdout), "isatty", lambda _self: True)
+            patch.setenv("COLUMNS", "80")
+            patch.setenv("TERM", "dumb")
+            finished = command(*line.split())
+        return (finished.out.decode() + finished.err).splitlines()
+
+    return run
+
+
+@pytest.mark.parametrize("host", ["local", "kvstore.production.svc.cluster.local"])
+@pytest.mark.parametrize("output", ["", "--output=table", "--output=simple"])
+@pytest.mark.parametrize("name", ["status --check", "nodes", "rebalance status"])
+def test_a_terminal_of_80_columns_gets_whole_words_and_one_name_for_a_state(
+    on_terminal, name, output, host
+):
+    lines = on_terminal(troubled(host), f"{name} {output}")
+    text = " ".join(" ".join(lines).split())
+    assert max(map(len, lines)) <= 80
+    assert "n2 is unreachable, and " + "so on " * 29 in text
+    assert not {"silent", "active", "waits_for=see-note"} & set(text.split())
+    assert name == "rebalance status" or "down" in text.split()
+    if name.startswith("status"):
+        assert all(f"n{number}.{host}:7001" in text for number in (1, 2, 3))
+        assert any(line.endswith("kvstore promote --force --prefix 'my app/'") for line in lines)
+
+
+def test_the_full_table_keeps_all_its_columns_on_a_terminal_and_is_one_in_a_pipe(
+    on_terminal, status
+):
+    headers = [each for each in on_terminal(HEALTHY, "status --output=table") if " node " in each]
+    piped = status(HEALTHY, "--output=table").out.decode().splitlines()
+    assert len(headers) > 1
+    assert "address" in piped[2]
+    assert "auth" in piped[2]
+    assert all(
+        name in " ".join(headers) for name in ("free MiB", "mismatches", "last scrub", "auth")
+    )

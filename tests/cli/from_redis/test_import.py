@@ -428,7 +428,8 @@ def test_a_ca_that_openssl_has_made_passes_the_strict_defaults_of_python_3_13(
     for line in (
         f"req -x509 {new_key} ca.key -out ca.pem -subj /CN=ca",
         f"req {new_key} server.key -out server.csr -subj /CN=server",
-        "x509 -req -in server.csr -CA ca.pem -CAkey ca.key -set_serial 1 -extfile names -out server.pem",
+        "x509 -req -in server.csr -CA ca.pem -CAkey ca.key -set_serial 1 -extfile names"
+        " -out server.pem",
     ):
         subprocess.run(["openssl", *line.split()], cwd=tmp_path, check=True, capture_output=True)
     plain_port, port = free_ports(HOST, 2)

@@ -102,6 +102,12 @@ def test_a_range_without_a_prefix_is_deleted_only_after_confirmation(
     assert at_cluster("count", "--prefix", filled).out == b"6\n"
 
 
+def test_a_glob_pattern_as_key_gets_a_hint(at_cluster: Command, filled: str) -> None:
+    for command in (["get"], ["watch", "--limit=0"]):
+        hint = at_cluster(*command, f"{filled}*").err
+        assert ("no pattern" in hint, f"--prefix {filled}" in hint) == (True, True)
+
+
 def test_a_glob_pattern_as_prefix_gets_a_hint(at_cluster: Command, filled: str) -> None:
     for command in ("scan", "count", "delete-range"):
         finished = at_cluster(command, "--prefix", f"{filled}*")

@@ -144,7 +144,13 @@ def test_the_terminal_the_report_and_the_verdict_file_give_the_same_figures(
         assert line in terminal
 
     page = re.sub(r"(<[^>]*>|\s)+", " ", (tmp_path / "report.html").read_text())
-    for text in ("7 operations of", "succeeded 5 ", "no answer 1 1 refused", "Trouble: n2 exited"):
+    for text in (
+        "7 operations of",
+        "succeeded 5 ",
+        "unknown outcome 1 ",
+        "failed without effect 1 ",
+        "Trouble: n2 exited",
+    ):
         assert text in page
     assert "kill 4 0 2.40 s 4.80 s " in page
     assert re.search("Client errors.*OutcomeUnknown 1 Expected.*TransactionConflict 1", page)

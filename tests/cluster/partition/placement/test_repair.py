@@ -33,6 +33,12 @@ def test_a_node_that_only_restarts_is_not_replaced() -> None:
     assert cluster.moves == []
 
 
+def test_no_move_is_promised_without_a_spare_node() -> None:
+    cluster = settled(elastic(3))
+    cluster.fail(TWO, silent_s=DEAD_S - 2)
+    assert cluster.converge().waiting[TWO].endswith("start it again, or add a node")
+
+
 def test_while_two_nodes_are_silent_at_once_nothing_is_replaced() -> None:
     cluster = settled(elastic(7, 14))
     cluster.fail(2, silent_s=DEAD_S)
