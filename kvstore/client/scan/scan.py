@@ -16,7 +16,6 @@ import asyncio
 import contextlib
 from asyncio import Future, TimerHandle
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
-from copy import copy
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -112,9 +111,11 @@ class ScanMerger:
     def probe_after(self, last: bytes | None) -> tuple[ScanRange, Cursor, PageSource]:
         """Returns the arguments of a scan for the first entry after the key `last`."""
         since = replace(self._since, cluster_id=self._cluster_id, last=last, view=0, revisions={})
-        pages = copy(self._pages)
-        if isinstance(pages, LivePageSource):
-            pages.earlier = None
+        pages = self._pages
+        if isinstance(pages, LivePageSource):  # without `earlier`, which belongs to this scan
+            pages = LivePageSource(
+                pages.timeout_s, pages.kind, pages.bound, pages.receipts, pages.may_be_refused
+            )
         return replace(self._range, limit=1), since, pages
 
     def _encode_cursor(self, last: bytes | None, view: int, revisions: dict[int, int]) -> str:
