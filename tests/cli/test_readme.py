@@ -1,4 +1,8 @@
-"""Runs every block of the README that is marked with <!-- run -->."""
+"""Runs the README from top to bottom: every block that is marked with <!-- run -->.
+
+tests/deploy/test_installation.py does so in a new installation, and tests/docker/compose_check.sh
+continues with the section on Compose.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +14,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-
-from kvstore import LocalCluster
 
 pytestmark = pytest.mark.process
 
@@ -26,7 +28,7 @@ _ENDPOINTS = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 @pytest.fixture
 def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
     """The environment of a user without a cluster; a new cluster gets its own ports."""
-    variables = {k: v for k, v in os.environ.items() if not k.startswith("KVSTORE_")}
+    variables = {k: v for k, v in os.environ.items() if not k.startswith(("KVSTORE_", "PYTEST_"))}
     variables["XDG_STATE_HOME"] = str(tmp_path)
     variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"
     variables["KVSTORE_TIMEOUT"] = "20"
@@ -52,11 +54,9 @@ def examples(block: str) -> Iterator[tuple[str, str]]:
         yield line, output
 
 
-def run_commands(environment: dict[str, str], folder: Path = ROOT) -> None:
-    """Runs the console blocks in `folder`, and compares their output with the README."""
-    blocks = [text for kind, text in BLOCKS if kind == "console"]
-    shown = 0
-    for line, expected in (example for block in blocks for example in examples(block)):
+def run_console_block(block: str, environment: dict[str, str], folder: Path) -> None:
+    """Runs the commands of a console block, and compares their output with the README."""
+    for line, expected in examples(block):
         if line.startswith(_UP):
             up = line.replace(_UP, f"{_UP} --base-port 0")
             environment["KVSTORE_ENDPOINTS"] = run(up, environment, folder).strip()
@@ -65,26 +65,31 @@ def run_commands(environment: dict[str, str], folder: Path = ROOT) -> None:
         if expected:
             # On a terminal, as in the README, a value is followed by a newline.
             assert printed.rstrip("\n") == expected.rstrip("\n"), line
-            shown += 1
-    assert shown >= 2
-    run("kvstore local down --delete-data", environment, folder)
 
 
-def run_program(environment: dict[str, str], python: str, folder: Path = ROOT) -> None:
-    """Runs the Python block, and compares what it prints with its comments."""
-    (program,) = [text for kind, text in BLOCKS if kind == "python"]
-    assert _ENDPOINTS in program
-    with LocalCluster(nodes=1) as cluster:
-        command = [python, "-W", "error", "-c", program.replace(_ENDPOINTS, cluster.endpoints)]
-        printed = subprocess.check_output(command, env=environment, cwd=folder, text=True)
-    assert printed.splitlines() == re.findall(r"print\(.*# (.+)", program) != []
+def run_python_block(block: str, environment: dict[str, str], folder: Path) -> None:
+    """Runs a test with pytest. Runs a program, and compares what it prints with its comments."""
+    if block.startswith("def test_"):
+        (folder / "test_orders.py").write_text(block)
+        assert " 1 passed" in run("pytest test_orders.py", environment, folder)
+        return
+    assert _ENDPOINTS in block
+    (folder / "program.py").write_text(block.replace(_ENDPOINTS, environment["KVSTORE_ENDPOINTS"]))
+    printed = run("python -W error program.py", environment, folder)
+    assert printed.splitlines() == re.findall(r"print\(.*# (.+)", block) != []
+
+
+def follow_readme(environment: dict[str, str], folder: Path) -> None:
+    """Runs the blocks in `folder`, in order, and with no cluster but those that they start."""
+    for kind, block in BLOCKS:
+        (run_console_block if kind == "console" else run_python_block)(block, environment, folder)
 
 
 @pytest.mark.smoke
-def test_the_commands_of_the_readme_do_what_it_shows(environment: dict[str, str]) -> None:
-    run_commands(environment)
+def test_the_readme_works_from_top_to_bottom(environment: dict[str, str], tmp_path: Path) -> None:
+    assert [kind for kind, _block in BLOCKS].count("python") == 2
+    follow_readme(environment, tmp_path)
 
 
-@pytest.mark.smoke
-def test_the_program_of_the_readme_runs(environment: dict[str, str]) -> None:
-    run_program(environment, sys.executable)
+def test_the_readme_can_be_read_in_a_few_minutes() -> None:
+    assert len((ROOT / "README.md").read_text().split()) <= 950

@@ -5,7 +5,6 @@ Both download kvstore's dependencies, so they run only with `make test-installat
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 import venv
@@ -14,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.test_readme import ROOT, environment, run, run_commands, run_program
+from tests.cli.test_readme import ROOT, environment, follow_readme, run
 
 __all__ = ["environment"]  # a fixture
 
@@ -29,9 +28,12 @@ def wheel(folder: Path) -> str:
 
 
 def git_url(_folder: Path) -> str:
-    """Names the last commit, without uncommitted changes."""
+    """Returns the README's line for requirements.txt. It names the last commit, without
+    uncommitted changes."""
     commit = subprocess.check_output(["git", "-C", ROOT, "rev-parse", "HEAD"], text=True)
-    return f"git+{ROOT.as_uri()}@{commit.strip()}"
+    (line,) = (each for each in (ROOT / "README.md").read_text().splitlines() if " @ git+" in each)
+    line = line.replace("https://HOST/PATH/kvstore.git", ROOT.as_uri())
+    return line.replace("COMMIT", commit.strip())
 
 
 @pytest.mark.parametrize("source", [wheel, git_url])
@@ -42,13 +44,12 @@ def test_an_installation_runs_the_readme(
     venv.create(installed, symlinks=True)
     python = str(installed / "bin" / "python")
     pip = [sys.executable, "-m", "pip", "--python", python]
-    subprocess.run([*pip, "install", "--quiet", source(tmp_path / "dist")], check=True)
-    shutil.copytree(ROOT / "examples", home / "examples")  # the README imports its data
+    subprocess.run([*pip, "install", "--quiet", source(tmp_path / "dist"), "pytest"], check=True)
+    home.mkdir()
     environment["PATH"] = f"{installed / 'bin'}:{environment['PATH']}"
     environment.pop("PYTHONPATH", None)
 
     assert run("command -v kvstore", environment, home).startswith(str(installed))
     where = "python -c 'import kvstore.cluster; print(kvstore.cluster.__file__)'"
     assert run(where, environment, home).startswith(str(installed))
-    run_commands(environment, home)
-    run_program(environment, python, home)
+    follow_readme(environment, home)

@@ -42,36 +42,34 @@ def setting(result, name):
 def test_a_row_of_the_table_has_the_measured_figures(row, case):
     assert cells(SPEED, row)[1:] == [
         figure(HEADLINE, "Operations per second", case),
-        figure(HEADLINE, "99th percentile", case) + " ms",
         *(figure(HEADLINE, etcd, case) for etcd in ETCDS),
     ]
-    gain = float(figure(HEADLINE, "Throughput: kvstore ÷", case))
-    assert f"is {gain:.1f} times as fast in each row" in SPEED
 
 
-def test_the_text_has_the_measured_figures_and_no_others():
+def test_the_text_has_the_share_of_a_core_and_no_other_figure():
     text = "\n".join(line for line in SPEED.splitlines() if not line.startswith("|"))
-    sync_ms = float(setting(HEADLINE, "bare write and fdatasync").split()[0]) / 1000
-    queues = [cells(APPLICATIONS, name) for name in ("Celery", "RQ", "BullMQ")]
-    of_redis = [float(row[column]) for row in queues for column in (3, 5)]
-    assert re.findall(r"\d+(?:\.\d+)?%?", text) == [
-        figure(SCALE_OUT, "Ratios", "kvstore-9 | kvstore-3 |", "puts"),
-        figure(SCALE_OUT, "Ratios", "kvstore-9 | kvstore-3 |", "gets"),
-        figure(SCALE_OUT, "Ratios", "kvstore-4 | kvstore-3 |", "listings"),
-        f"{float(setting(SCALE_OUT, 'share')):.0%}",
-        setting(SCALE_OUT, "rounds"),
-        setting(HEADLINE, "rounds"),
-        setting(HEADLINE, "seconds"),
-        f"{float(re.search(r'([0-9.]+)GHz', HEADLINE)[1]):g}",
-        f"{sync_ms:.2f}",
-        str(len(set(re.findall(r"(?m)^\| `(\S+)`", EVERYDAY)))),
-        *(figure(EVERYDAY, etcd, "**geometric mean of all") for etcd in ETCDS),
-        f"{float(figure(HEADLINE, 'Throughput: kvstore ÷', '`put-256`')):.1f}",
-        figure(HEADLINE, "Throughput: interpreted ÷", "`put-processes`", "valkey"),
-        f"{1 / max(of_redis):.0f}",
-        f"{1 / min(of_redis):.0f}",
-    ]
-    assert f"etcd {setting(HEADLINE, 'store etcd')} from Python" in SPEED
+    assert re.findall(r"\d+(?:\.\d+)?%?", text) == [f"{float(setting(SCALE_OUT, 'share')):.0%}"]
+
+
+def test_the_bad_news_is_what_was_measured():
+    assert all(
+        float(figure(HEADLINE, etcd, case)) < 1
+        for etcd in ETCDS
+        for case in ("`list-10`", "`transfer`")
+    )
+    assert float(figure(SCALE_OUT, "Ratios", "kvstore-4 | kvstore-3 |", "listings")) < 1
+    assert float(figure(HEADLINE, "Throughput: interpreted ÷", "`put-processes`", "valkey")) < 0.5
+
+
+def test_the_performance_page_repeats_the_headline_results():
+    page = (ROOT / "docs/operate/performance.md").read_text()
+    valkey = figure(HEADLINE, "Throughput: interpreted ÷", "`put-processes`", "valkey")
+    assert f"16 processes reach {valkey} of its puts" in page
+    for case in ("`put-256`", "`put-processes`", "`list-10`", "`transfer`"):
+        assert f" | {figure(HEADLINE, 'Operations per second', case)} | " in page
+        gain = float(figure(HEADLINE, "Throughput: kvstore ÷", case))
+        assert f"is {gain:.1f} times as fast in each row" in page
+    assert not re.search(r"[Rr]elease \d", page)
 
 
 def test_the_results_are_from_one_build_of_this_release_on_a_quiet_machine():
