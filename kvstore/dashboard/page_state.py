@@ -12,10 +12,10 @@ from urllib.parse import quote
 from kvstore.client.admin.health import (
     describe_faulty_links,
     describe_survival,
+    node_state,
     summarize_health,
 )
 from kvstore.client.admin.hot_keys import HotKey
-from kvstore.client.admin.node_state import node_state
 from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.cluster.errors import BAD_LINKS, REJOINING

@@ -34,8 +34,8 @@ from kvstore.client.admin.health import (
     describe_shared_machines,
     describe_survival,
     disk_bound_nodes,
+    node_state,
 )
-from kvstore.client.admin.node_state import node_state
 from kvstore.client.admin.security import security_of
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
 from kvstore.codec.text import to_json

@@ -19,7 +19,7 @@ from kvstore.cli.options import (
     write_rows,
 )
 from kvstore.cli.parser import Parser
-from kvstore.client.admin.node_state import membership_change, node_state
+from kvstore.client.admin.health import membership_change, node_state
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.console.terminal import write_wide_table, write_wrapped

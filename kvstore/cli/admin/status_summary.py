@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 from kvstore.client.admin.health import (
     Severity,
     describe_faulty_links,
+    node_state,
     summarize_health,
     unreachable_state,
 )
-from kvstore.client.admin.node_state import node_state
 from kvstore.console.terminal import write_wide_table, write_wrapped
 
 if TYPE_CHECKING:

@@ -6,9 +6,8 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
-from kvstore.client.admin.health import HealthSummary, summarize_health
+from kvstore.client.admin.health import HealthSummary, node_state, summarize_health
 from kvstore.client.admin.hot_keys import HotBy, HotKey
-from kvstore.client.admin.node_state import node_state
 from kvstore.client.admin.security import SecuritySummary, security_of
 from kvstore.client.admin.status import ClusterStatus, NodeStatus
 from kvstore.dashboard.activity import (

@@ -23,7 +23,7 @@ from kvstore.cluster.ids import META_GROUP, GroupId, NodeId
 from kvstore.codec.text import prefix_option, to_cell
 
 if TYPE_CHECKING:
-    from kvstore.client.admin.status import ClusterStatus, NodeStatus
+    from kvstore.client.admin.status import ClusterStatus, NodeStatus, Shape
     from kvstore.codec.read_only import ReadOnlyPrefix
 
 OVERLOAD_ADVICE: Final = (
@@ -126,6 +126,32 @@ def _summarize_availability(status: ClusterStatus) -> HealthSummary:
 def unreachable_nodes(status: ClusterStatus) -> list[NodeId]:
     """Returns the nodes that do not respond."""
     return [node.node_id for node in status.nodes if not node.is_reachable]
+
+
+def node_state(status: ClusterStatus, node: NodeStatus) -> str:
+    """Returns the most urgent of a node's states: "down", "late", "rejoining", "full", "degraded"
+    (its links are faulty), "unfit" (to lead), "overloaded", "draining", "joining" or "up"."""
+    if not node.is_reachable:
+        return unreachable_state(node)
+    if node.short_of_space:
+        return "full"
+    if node.node_id in status.badly_linked_nodes:
+        return "degraded"
+    if node.unfit_reason:
+        return "unfit"
+    if node.overload_ms:
+        return "overloaded"
+    return (status.shape and membership_change(status.shape, node)) or "up"
+
+
+def membership_change(placement: Shape, node: NodeStatus) -> str | None:
+    """Returns "draining" or "joining", or None for an ordinary member."""
+    own = placement.nodes.get(node.node_id)
+    if own is None:
+        return None
+    if own.is_draining:
+        return "draining"
+    return "joining" if own.partitions == own.coming and not placement.is_settled else None
 
 
 def unreachable_state(node: NodeStatus) -> str:
