@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import tracemalloc
 
+import pytest
+
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.tracking.options import TrackingOptions
 from kvstore.redis.tracking.table import (
@@ -83,3 +85,39 @@ def test_a_full_table_invalidates_the_oldest_keys_of_the_user_who_has_most():
     assert (evicted[0] + len(tracker.keys), spared) == (count, [])
     greedy.remove(tracker)
     assert budget.free_bytes == bytes_max - ENTRY_BYTES - len(KEY)
+
+
+def read(table, tracker, group, count):
+    table.end(begin(table, tracker, *[LAYOUT.key(0, b"%d:%d" % (group, n)) for n in range(count)]))
+
+
+def fill_in_turn(table):
+    for group in range(40):
+        read(table, a_tracker(table, bool), group, 200)
+
+
+def share_and_leave(table):
+    stays = a_tracker(table, bool)
+    for group in range(50):
+        crowd = [a_tracker(table, bool) for _ in range(50)]
+        for tracker in stays, *crowd:
+            read(table, tracker, group, 2)
+        for tracker in crowd:
+            table.remove(tracker)
+
+
+@pytest.mark.parametrize("use", [fill_in_turn, share_and_leave])
+def test_what_has_left_the_table_frees_its_memory(use):
+    table = TrackingTable(LAYOUT, TableBudget(bytes_max := 160 << 10))
+    tracemalloc.start()
+    try:
+        use(table)
+        assert tracemalloc.get_traced_memory()[0] <= bytes_max
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_single_large_read_stays_within_the_budget():
+    table, sizes = TrackingTable(LAYOUT, TableBudget(300 * ENTRY_BYTES)), []
+    read(table, a_tracker(table, lambda _names: sizes.append(len(table.readers))), 0, 1000)
+    assert max(sizes) <= 300

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -13,11 +14,14 @@ from kvstore.redis.tracking.options import TrackingOptions
 
 TABLE_BYTES_MAX: Final = 128 << 20
 """The limit on the memory for the tracked keys of all users of a gateway."""
-ENTRY_BYTES: Final = 512
+ENTRY_BYTES: Final = 640
 """The memory that a connection needs to track a key, without the key itself."""
 _EVICTED_AT_ONCE: Final = 256
+_SPARSE_BYTES: Final = 128
+"""The memory for each entry beyond which a dict is rebuilt. A new dict takes under 80."""
 
 _T = TypeVar("_T")
+_V = TypeVar("_V")
 Invalidation = list[bytes] | None
 """The names of Redis keys, or None for all keys."""
 
@@ -129,7 +133,7 @@ class TrackingTable:
             elif key not in tracker.keys and not tracker.options.prefixes:
                 tracker.keys[key] = self.readers.setdefault(key, {})[tracker] = None
                 self._count(ENTRY_BYTES + len(key))
-        self.make_room()
+                self.make_room()
 
     def make_room(self) -> None:
         """Invalidates the oldest keys beyond `keys_max`. Beyond the budget, invalidates those of
@@ -194,7 +198,7 @@ class TrackingTable:
             self._forget(tracker, key)
 
     def _forget(self, tracker: Tracker, key: bytes) -> None:
-        del tracker.keys[key]
+        _delete(tracker.keys, key)
         _discard(self.readers, key, tracker)
         self._count(-ENTRY_BYTES - len(key))
 
@@ -212,6 +216,15 @@ def _is_loop(tracker: Tracker, writer: Writer) -> bool:
 
 
 def _discard(index: dict[bytes, dict[_T, None]], key: bytes, member: _T) -> None:
-    del index[key][member]
+    _delete(index[key], member)
     if not index[key]:
-        del index[key]
+        _delete(index, key)
+
+
+def _delete(entries: dict[_T, _V], key: _T) -> None:
+    """Deletes `key`. Rebuilds a sparse dict, because a dict never shrinks by itself."""
+    del entries[key]
+    if sys.getsizeof(entries) > _SPARSE_BYTES * (len(entries) + 2):
+        kept = list(entries.items())
+        entries.clear()
+        entries.update(kept)
