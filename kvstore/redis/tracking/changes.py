@@ -176,8 +176,10 @@ class UserTracking:
                 pass
             finally:
                 started.cancel()
-                if self._followers.get(keys) is asyncio.current_task():
+                if is_wanted := self._followers.get(keys) is asyncio.current_task():
                     self._lose(keys)
+            if not is_wanted:  # a TaskGroup that is ending with an error swallows a cancellation
+                return
             await asyncio.sleep(pause_s)
 
     async def _keep_checking(self, watch: AsyncWatch[bytes]) -> None:

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+from kvstore import DeadlineExceeded
+from kvstore.client import gateway_hooks
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
 from tests.simulation.gateways import faults
@@ -177,6 +181,21 @@ def test_only_a_tracking_connection_makes_the_gateway_watch(stage, last):
     assert watches()
     client.ask(last)
     assert not watches()
+
+
+def test_a_watch_that_fails_just_as_tracking_ends_does_not_start_again(stage, monkeypatch):
+    gateway, checks = Gateway(stage), []
+    tracking(gateway)
+    (session,) = [each for each in gateway.server.shared.sessions.values() if each.tracker]
+
+    async def fail(watch):
+        checks.append(watch)
+        asyncio.get_running_loop().call_soon(session.stop_tracking)
+        raise DeadlineExceeded("the watch is behind")
+
+    monkeypatch.setattr(gateway_hooks, "catch_up", fail)
+    stage.wait(4)
+    assert len(checks) == 1
 
 
 def test_redirect_does_not_reach_a_connection_of_another_gateway(stage):
