@@ -390,7 +390,9 @@ class RedisConnection(asyncio.Protocol):
             if session.replies_to_skip:
                 session.replies_to_skip -= 1
             if not self._may_write.is_set():
+                session.draining_bytes = session.transport.get_write_buffer_size()
                 await self._drain()
+                session.draining_bytes = 0
 
     async def _drain(self) -> None:
         """Waits until the client has read its replies. Drops a client that makes no progress."""

@@ -111,6 +111,8 @@ class RedisSession:
         """Whether the current command had arrived before the previous one ended."""
         self.replies_to_skip = 0.0
         """How many replies to suppress, as set by CLIENT REPLY."""
+        self.draining_bytes = 0
+        """The size of the replies that the connection waits for the client to read."""
         self.is_closing = False
         """The connection closes after the current reply."""
         self.has_input_ended = False
@@ -244,7 +246,7 @@ class RedisSession:
         """Sends a message or an invalidation, or closes the connection if too much is unread."""
         if self.transport.is_closing():
             return
-        if self.transport.get_write_buffer_size() > SUBSCRIBER_BYTES_MAX:
+        if self.transport.get_write_buffer_size() - self.draining_bytes > SUBSCRIBER_BYTES_MAX:
             self.drop(f"the subscriber has left {SUBSCRIBER_BYTES_MAX >> 20} MiB unread")
         else:
             self.write(self.encode(message))

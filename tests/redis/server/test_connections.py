@@ -140,6 +140,21 @@ async def test_a_client_that_reads_nothing_is_slowed_and_then_dropped(
     assert gateway.shared.input_bytes == 0
 
 
+async def test_the_reply_that_a_client_is_reading_does_not_count_as_unread_messages(
+    peer: Peer, gateway: RedisGateway
+) -> None:
+    publisher = Peer(gateway)
+    await peer.pipeline("HELLO 3", "SUBSCRIBE news")
+    peer.protocol.pause_writing()
+    peer.unread_bytes = reply_bytes = 2 * limits.SUBSCRIBER_BYTES_MAX
+    await peer("PING")
+    for message_bytes, is_closed in (0, False), (limits.SUBSCRIBER_BYTES_MAX + 1, True):
+        peer.unread_bytes = reply_bytes + message_bytes
+        await publisher("PUBLISH news text")
+        assert len(await peer.received()) == (not is_closed)
+        assert peer.is_closed == is_closed
+
+
 async def send_before_reading(peer: Peer, requests: int, pause_s: float = 0) -> list[Any]:
     """Sends requests of 100 kB as redis-py does: all of them, and then it reads the replies."""
     await peer("PING")
