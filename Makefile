@@ -166,7 +166,7 @@ chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts,
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
 		tests/redis/streams tests/redis/libraries -m chaos -s
 
-chaos-gateways: $(READY_DEV) ## Simulate two Redis gateways under faults, in 200 seeds (5 minutes)
+chaos-gateways: $(READY_DEV) ## Simulate two Redis gateways under faults, and clients with local caches, in 250 seeds (10 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/gateways -m chaos
 
 chaos-races: $(READY_DEV) ## Search for orders of messages that break the invariants of transactions, snapshots, TTLs and fences (15 minutes)
