@@ -57,6 +57,8 @@ class UnpaddedLines:
             return text
         start = delimiter + '"' * is_quoted
         bare = self._cell.sub(r"\1\2", start + text, COLUMNS_MAX)[len(start) :]
+        if self.is_at_header and bare.rstrip() == text.rstrip():
+            return bare  # an invisible space at the end of the header says nothing about the rows
         if self._is_padded is None and bare != text and bare.strip(f"{delimiter}\r\n"):
             self._is_padded = self.is_at_header or self._has_padded_quote(start, text)
             if not self._is_padded:

@@ -113,6 +113,14 @@ def test_stored_spaces_after_text_cause_a_warning(tmp_path, capsys):
     assert "spaces around cells are stored" in capsys.readouterr().err
 
 
+def test_a_space_at_the_end_of_the_header_does_not_make_the_file_padded(tmp_path, capsys):
+    path = tmp_path / "a.csv"
+    assert read(path, "key,value \na,x\n") == {"a": "x"}
+    assert capsys.readouterr().err == ""
+    assert read(path, "key,value \r\na,  indented\r\n") == {"a": "  indented"}
+    assert "spaces around cells are stored" in capsys.readouterr().err
+
+
 def test_the_order_of_the_rows_does_not_change_their_cells(tmp_path):
     rows = {"a, 1": "1", "b , 2": "2", 'c, " Hello ,\n , ""world"" " ': ' Hello ,\n , "world" '}
     for order in permutations(rows):
