@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from kvstore.cli.options import Options, Output, as_record, keep_spaces, write_rows
 from kvstore.cli.parser import Parser, integer
 from kvstore.codec.text import to_cell, to_json
-from kvstore.console.printing import print_message, write_json
+from kvstore.console.printing import print_message, shortened, write_json
 
 if TYPE_CHECKING:
     from kvstore.client.admin.hot_keys import HotKey, HotSpot
@@ -82,7 +82,7 @@ def hot_spot_record(spot: HotSpot) -> dict[str, object]:
 
 def describe_hot_spot(spot: HotSpot, partitions: int) -> str:
     """Describes a hot partition in one line."""
-    keys = ", ".join(f"{to_cell(each.key)} ({each.per_s:.0f}/s)" for each in spot.keys)
+    keys = ", ".join(f"{shortened(each.key)} ({each.per_s:.0f}/s)" for each in spot.keys)
     hottest = f"; hottest keys: {keys}" if keys else ""
     return (
         f"partition {spot.partition} does {spot.share:.0%} of all operations, and a fair share is"
