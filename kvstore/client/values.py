@@ -6,12 +6,15 @@ import json
 from collections.abc import Callable, Iterator, KeysView, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, cast, overload
 
 from kvstore.client.interrupts import is_interrupt
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.record import Record, decode_record, record_value
 from kvstore.errors import CorruptionError, InvalidArgument, UndecodableValue
+
+_MASK: Final = b'"**********"'
+"""The JSON that pydantic writes in place of a secret."""
 
 D = TypeVar("D")
 T = TypeVar("T")
@@ -57,7 +60,7 @@ class Codec(Generic[T]):
         `kind` is a pydantic model, a dataclass, a TypedDict, or a container such as `list[Order]`.
         Fields may be datetimes, UUIDs, decimals, and other types that pydantic knows. On Python
         3.11, import TypedDict from typing_extensions. Writing a value that could not be read back
-        raises InvalidArgument. Pydantic masks a `SecretStr`, so do not store one this way.
+        raises InvalidArgument, as does a `SecretStr` that pydantic would replace by asterisks.
         """
         from pydantic import PydanticUserError, TypeAdapter  # noqa: PLC0415 - slow to import
 
@@ -71,7 +74,9 @@ class Codec(Generic[T]):
 
         def encode(value: D) -> bytes:
             data = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
-            decode(data)  # Python does not check the fields of a dataclass or TypedDict
+            stored = decode(data)  # Python does not check the fields of a dataclass or TypedDict
+            if _MASK in data and adapter.dump_python(stored) != adapter.dump_python(value):
+                raise ValueError("pydantic masks its secrets; reveal them in a `field_serializer`")
             return data
 
         return Codec(encode, decode)

@@ -10,7 +10,7 @@ from importlib.metadata import version
 from uuid import UUID
 
 import pytest
-from pydantic import BaseModel, ConfigDict, Field, computed_field
+from pydantic import BaseModel, ConfigDict, Field, SecretStr, computed_field, field_serializer
 from typing_extensions import TypedDict
 
 import kvstore
@@ -67,6 +67,7 @@ def test_aliases_and_computed_fields_survive():
         (Plain, Plain(**FIELDS | {"at": "soon"})),
         (Mapping, {"id": FIELDS["id"]}),
         (float, float("nan")),
+        (dict[str, SecretStr], {"password": SecretStr("swordfish")}),
     ],
 )
 async def test_a_value_that_could_not_be_read_back_is_not_stored(kv, kind, value):
@@ -74,6 +75,19 @@ async def test_a_value_that_could_not_be_read_back_is_not_stored(kv, kind, value
         await kv.with_codec(Codec.of(kind)).put("1", value)
     assert not isinstance(refusal.value, UndecodableValue)
     assert not await kv.exists("1")
+
+
+def test_a_secret_is_stored_if_its_model_reveals_it():
+    class Login(BaseModel):
+        hint: str
+        password: SecretStr
+
+        @field_serializer("password", when_used="json")
+        def reveal(self, password: SecretStr) -> str:
+            return password.get_secret_value()
+
+    codec, login = Codec.of(Login), Login(hint=10 * "*", password="swordfish")
+    assert codec.decode(codec.encode(login)) == login
 
 
 def test_a_type_that_pydantic_does_not_know_is_refused_at_once():
