@@ -17,7 +17,6 @@ import sys
 import threading
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import islice
 from typing import Any, Final, Protocol, TypeVar
 
 from kvstore.codec.scan import prefix_end
@@ -45,19 +44,17 @@ _READ_OUTSIDE: Final = (
     " commit does not check that read, so concurrent updates get lost. Read through `txn`, or"
     " through `txn.using(client)` for a client with another prefix or codec"
 )
-OUTSIDE_READS_MAX: Final = 1024
-"""The most keys that an attempt remembers for that warning."""
 _CONTAINERS: Final[tuple[Any, ...]] = (list, tuple, set, frozenset, dict, type({}.keys()))
 
 
 class RunningAttempt(Protocol):
     """An attempt of `run`, while the user's function is running."""
 
-    outside_reads: dict[bytes, None]
-    """The prefixed keys that the function has read outside the transaction."""
+    def note_outside_read(self, key: bytes) -> None:
+        """Remembers that the function has read the prefixed `key` outside the transaction."""
 
-    def overwrites_unchecked(self, key: bytes) -> bool:
-        """Returns whether the commit replaces or deletes `key`, even if it has changed."""
+    def lost_updates(self) -> list[bytes]:
+        """Returns the keys that were read outside, and that the commit overwrites unchecked."""
 
     def has_read(self, key: bytes) -> bool:
         """Returns whether a write of the prefixed `key` would make the attempt conflict."""
@@ -136,13 +133,13 @@ class UsageChecks:
     def note_reads(self, keys: object) -> None:
         """Remembers that the caller, if it is the function of `run`, reads `keys`."""
         for attempt in self.attempts.get(current_caller(), ()) if self.attempts else ():
-            room = OUTSIDE_READS_MAX - len(attempt.outside_reads)
-            attempt.outside_reads |= dict.fromkeys(map(self._full_key, islice(_listed(keys), room)))
+            for key in _listed(keys):
+                attempt.note_outside_read(self._full_key(key))
 
     def finished_function(self, attempt: RunningAttempt) -> None:
         """Checks the writes of `attempt` before the commit. A lock may protect any read."""
-        for key in attempt.outside_reads:
-            if attempt.overwrites_unchecked(key) and not self._in_use.locks():
+        for key in attempt.lost_updates():
+            if not self._in_use.locks():
                 warn("run", key.removeprefix(self._prefix), _READ_OUTSIDE)
 
     def write(

@@ -59,6 +59,9 @@ if TYPE_CHECKING:
 READ_KEYS: Final = 4 * SLICE_KEYS
 """The number of keys that a transaction requests at a time."""
 
+OUTSIDE_READS_MAX: Final = 1024
+"""The most keys that an attempt remembers for the warning of lost updates."""
+
 
 class TxnContents:
     """What one attempt of a transaction has read and will write. `TxnState` commits it.
@@ -87,8 +90,8 @@ class TxnContents:
         """The records read from the cluster, by key."""
         self._conditions: list[Comparison] = []
         """What `expect` requires, apart from the records in `_read_set`."""
-        self.outside_reads: dict[bytes, None] = {}
-        """Implements `RunningAttempt.outside_reads`."""
+        self._outside_reads: dict[bytes, None] = {}
+        """The prefixed keys that the function of `run` has read outside the transaction."""
         self._ranges = RangeReads()
         self._range_starts: list[bytes] = []
         """The start keys of the ranges that were read. The transaction uses them as queue keys."""
@@ -172,15 +175,24 @@ class TxnContents:
         """Implements `RunningAttempt.has_read`."""
         return not self._is_over and (key in self._read_set or self._ranges.covers(key))
 
-    def overwrites_unchecked(self, key: bytes) -> bool:
-        """Implements `RunningAttempt.overwrites_unchecked`."""
-        if key not in self._writes.by_key or self.has_read(key) or self._fence is not None:
-            return False
-        first = self._writes.by_key[key][0]
-        is_expected = any(each.key == key for each in self._conditions)
-        return first.action in (Action.PUT, Action.DELETE) and not (
-            first.is_conditional or is_expected
-        )
+    def note_outside_read(self, key: bytes) -> None:
+        """Implements `RunningAttempt.note_outside_read`."""
+        # A read after the write cannot have gone into the value.
+        if len(self._outside_reads) < OUTSIDE_READS_MAX and key not in self._writes:
+            self._outside_reads[key] = None
+
+    def lost_updates(self) -> list[bytes]:
+        """Implements `RunningAttempt.lost_updates`."""
+        written = self._writes.by_key
+        keys = [key for key in self._outside_reads if key in written]
+        if not keys or self._fence is not None:
+            return []
+        expected = {each.key for each in self._conditions}
+        # A key that is both checked and written may guard the others, as a version does.
+        for key, changes in written.items():
+            if changes[0].is_conditional or key in expected or self.has_read(key):
+                return []
+        return [key for key in keys if written[key][0].action in (Action.PUT, Action.DELETE)]
 
     async def ttl(self, full: bytes) -> float | None:
         """Implements `AsyncTransaction.ttl`."""

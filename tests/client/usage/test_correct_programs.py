@@ -52,10 +52,46 @@ async def a_read_outside_the_transaction_is_checked_in_another_way(kv):
     async def write_under_a_lock(txn):
         txn.put("{t}left", await kv.get("{t}left") + b"0")
 
+    async def count(txn):
+        txn.increment("{t}counted", int(await kv.get("{t}counted")))
+
     await kv.run(write)
+    await kv.run(count)
     async with kv.lock("{t}lock"):
         await kv.run(write_under_a_lock)
     assert await kv.get("{t}left") == b"10"
+
+
+@correct
+async def a_test_checks_that_a_write_is_invisible_before_the_commit(kv):
+    async def write(txn):
+        txn.put("{t}new", "1")
+        assert await kv.get("{t}new") is None
+
+    await kv.run(write)
+
+
+@correct
+async def a_version_guards_a_key_that_is_read_outside_the_transaction(kv):
+    async def by_read(txn):
+        txn.put("{t}version", await txn.get("{t}version") + b"0")
+
+    async def by_expectation(txn):
+        txn.expect("{t}version", await kv.get("{t}version"))
+        txn.increment("{t}version")
+
+    async def by_condition(txn):
+        txn.put("{t}version", "2", if_value=await kv.get("{t}version"))
+
+    await kv.put_many({"{t}version": "1", "{t}text": ""})
+    for guard in (by_read, by_expectation, by_condition):
+
+        async def edit(txn, guard=guard):
+            await guard(txn)
+            txn.put("{t}text", await kv.get("{t}text") + b"x")
+
+        await kv.run(edit)
+    assert await kv.get("{t}text") == b"xxx"
 
 
 @correct
