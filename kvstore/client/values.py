@@ -61,6 +61,8 @@ class Codec(Generic[T]):
         Fields may be datetimes, UUIDs, decimals, and other types that pydantic knows. On Python
         3.11, import TypedDict from typing_extensions. Writing a value that could not be read back
         raises InvalidArgument, as does a `SecretStr` that pydantic would replace by asterisks.
+        As usual in pydantic, excluded fields are not stored, and an optional float that is infinite
+        or NaN becomes None.
         """
         from pydantic import PydanticUserError, TypeAdapter  # noqa: PLC0415 - slow to import
 

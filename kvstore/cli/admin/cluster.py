@@ -35,6 +35,7 @@ from kvstore.client.admin.health import (
     describe_survival,
     disk_bound_nodes,
     node_state,
+    summarize_health,
 )
 from kvstore.client.admin.security import security_of
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
@@ -211,6 +212,8 @@ def _print_status(options: Options, status: ClusterStatus) -> None:
     flaws = {"degraded": status.is_degraded, "overloaded": bool(status.overloaded_nodes)}
     if status.is_healthy and any(flaws.values()):
         health += ", but " + " and ".join(name for name in flaws if flaws[name])
+    if sys.stdout.isatty() and not status.is_healthy and options.output is Output.TABLE:
+        health = summarize_health(status).sentence
     write_wrapped(
         f"cluster {status.cluster_id}, map epoch {status.epoch}, level {status.level}: {health}"
     )

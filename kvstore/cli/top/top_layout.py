@@ -17,6 +17,8 @@ from kvstore.dashboard.activity import RateAndLatency
 
 FIXED_LINES: Final = 9
 """The fixed lines: state, rates, advice, security, three table headers, and two empty lines."""
+_LINES_AROUND_TABLES: Final = 5
+_STATE_LINES_MAX: Final = 2
 _ADVICE_LINES_MAX: Final = 4
 """Long advice takes its further lines from the tables."""
 _GAP: Final = 1
@@ -66,11 +68,11 @@ def render_frame(frame: TopFrame, width: int, height: int, key_help: str = "") -
     `key_help`, if given, becomes the last line.
     """
     foot = [Line(key_help, Style.QUIET)] if key_help else []
-    advice = _advice_lines(frame, width)
-    rows = max(height - len(foot) - FIXED_LINES - (len(advice) - 1), 3 * _ROWS_MIN)
+    header = _header_lines(frame, width)
+    rows = max(height - len(foot) - len(header) - _LINES_AROUND_TABLES, 3 * _ROWS_MIN)
     node_rows = min(len(frame.nodes), max(rows // 2, _ROWS_MIN))
     partition_rows = min(len(frame.partitions), max((rows - node_rows) * 2 // 5, _ROWS_MIN))
-    lines = [*_header_lines(frame, advice), *_node_table(frame.nodes, node_rows, width)]
+    lines = [*header, *_node_table(frame.nodes, node_rows, width)]
     if frame.problem is None:
         lines += [
             Line(""),
@@ -96,23 +98,23 @@ def escape_unprintable(text: str) -> str:
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
 
 
-def _advice_lines(frame: TopFrame, width: int) -> list[Line]:
-    """Wraps the advice on the cluster's health. The last line gets all text that is left over."""
-    text = " ".join(frame.verdict.more)
+def _wrapped(text: str, width: int, lines_max: int, style: Style = Style.PLAIN) -> list[Line]:
+    """Wraps `text` at words. The last line gets all text that is left over."""
     lines = textwrap.wrap(text, max(width, 1), break_on_hyphens=False)
-    *first, last = lines[:_ADVICE_LINES_MAX] or [""]
-    return [*map(Line, first), Line(" ".join([last, *lines[_ADVICE_LINES_MAX:]]))]
+    *first, last = lines[:lines_max] or [""]
+    return [Line(each, style) for each in (*first, " ".join([last, *lines[lines_max:]]))]
 
 
-def _header_lines(frame: TopFrame, advice: Sequence[Line]) -> list[Line]:
+def _header_lines(frame: TopFrame, width: int) -> list[Line]:
     clock = time.strftime("%H:%M:%S", time.localtime(frame.at_s))
     rates = {"reads": frame.reads, "writes": frame.writes, "scans": frame.scans}
     done = "   ".join(f"{name} {_format_rate(rate)}" for name, rate in rates.items())
     refused = "-" if frame.refused_per_s is None else f"{_count(frame.refused_per_s)}/s"
+    style = _STYLES.get(frame.verdict.mood, Style.BAD)
     return [
-        Line(f"{clock}  {frame.verdict.sentence}", _STYLES.get(frame.verdict.mood, Style.BAD)),
+        *_wrapped(f"{clock}  {frame.verdict.sentence}", width, _STATE_LINES_MAX, style),
         Line(f"{done}   refused {refused}"),
-        *advice,
+        *_wrapped(" ".join(frame.verdict.more), width, _ADVICE_LINES_MAX),
         Line(frame.security.summary, Style.BAD if frame.security.warnings else Style.QUIET),
     ]
 

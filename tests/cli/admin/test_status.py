@@ -277,6 +277,7 @@ def test_a_terminal_of_80_columns_gets_whole_words_and_one_name_for_a_state(
     assert not {"silent", "active", "waits_for=see-note"} & set(text.split())
     assert name == "rebalance status" or "down" in text.split()
     if name.startswith("status"):
+        assert "n2 is down; nothing was lost" in text
         assert all(f"n{number}.{host}:7001" in text for number in (1, 2, 3))
         assert any(line.endswith("kvstore promote --force --prefix 'my app/'") for line in lines)
 

@@ -114,8 +114,10 @@ def test_long_advice_is_wrapped_and_leaves_room_for_all_tables(width: int) -> No
         " empty disk with --rejoin, or add a node with --join and then kvstore node remove n2"
         " --dead",
     )
-    frame = replace(top_frame(down="n2"), verdict=HealthSummary(Severity.WARNING, "Down", advice))
+    state = "n2 is down; nothing was lost; 16 partitions are served by 2 of 3 replicas"
+    frame = replace(top_frame(down="n2"), verdict=HealthSummary(Severity.WARNING, state, advice))
     text = " ".join(text_of(frame, width, 24).split())
+    assert state in text
     assert " ".join(advice) in text
     assert "user/1" in text
 
