@@ -43,6 +43,7 @@ def is_permanent(problem: KVStoreError, part: TxnPart, key: bytes) -> bool:
     """Returns whether the write of `key` in `part`, which failed with `problem`, can never succeed.
 
     An outdated fencing token stays outdated, and a key never returns to an earlier revision.
+    Enforces invariant T7 of docs/internals/protocols.md.
     """
     if not isinstance(problem, ConditionFailed) or part.keys.count(key) != 1:
         return isinstance(problem, Fenced)

@@ -145,9 +145,10 @@ def test_asking_for_rights_does_not_keep_a_transaction_long_past_its_timeout(
 
     async def book() -> float:
         clock = asyncio.get_running_loop().time
-        began_s, seat = clock(), Put(taken, "2", if_absent=True)
+        # The second condition makes another partition the primary, so the rejection needs a read.
+        began_s, seats = clock(), [Put(key, "2", if_absent=True) for key in (taken, absent)]
         with pytest.raises(KVStoreError):
-            await owner.kv.transaction([Compare.absent(absent)], [seat], timeout_s=0.3)
+            await owner.kv.transaction([Compare.absent(absent)], seats, timeout_s=0.3)
         return clock() - began_s
 
     monkeypatch.setattr(SimulatedChannel, "call", time_out)
