@@ -13,6 +13,7 @@ from typing import Final
 from kvstore.cluster.errors import OVERLOADED
 from kvstore.cluster.overload import OVERLOAD_S
 from kvstore.cluster.turns import CallQueue, WaitingCall
+from kvstore.errors import KVStoreError
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.replica.host import Host
@@ -68,6 +69,8 @@ class Turns:
                 if self._on_start is not None:
                     self._on_start(request)
                 start()
+            except KVStoreError as refusal:  # its traceback would keep the request in a cycle
+                outcome.set_exception(refusal.with_traceback(None))
             except Exception as problem:  # the call's handler raises it
                 outcome.set_exception(problem)
 

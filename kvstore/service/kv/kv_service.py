@@ -137,9 +137,7 @@ class KVService:
                 self._submit_in_turn(call, request, size, context)
             else:
                 if not self._turns.try_start(request, size):
-                    turn: Future[None] = get_running_loop().create_future()
-                    self._wait(request, context, turn, partial(turn.set_result, None))
-                    await turn
+                    await self._turn_of(request, context)
                 ticks_left = partial(
                     self._ticks_until, self._this_node.host.monotonic_s() + time_left_s(context)
                 )
@@ -154,6 +152,7 @@ class KVService:
             await call.future
         except BaseException:
             call.abandon()
+            del call  # its refusal would refer to this frame, and keep the request in a cycle
             raise
         return call.response()
 
@@ -197,6 +196,13 @@ class KVService:
         else:
             as_caller = partial(copy_context().run, self._submit, call, request, context)
             self._wait(request, context, call.future, as_caller)
+
+    def _turn_of(self, request: pb.BatchRequest, context: Context) -> Future[None]:
+        """Returns a future that completes when `request` may start. Keep it in no variable, or the
+        traceback of a refusal would hold the request in a reference cycle."""
+        turn: Future[None] = get_running_loop().create_future()
+        self._wait(request, context, turn, partial(turn.set_result, None))
+        return turn
 
     def _wait(
         self,

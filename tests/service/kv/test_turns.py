@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from typing import cast
 
 import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.client.transport.retry import RetryVerdict, classify_error
+from kvstore.codec.command import OperationKind, encode_command
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.security.access import Access
 from kvstore.service.kv.kv_service import KVService
-from kvstore.service.rpc.handlers import Context
+from kvstore.service.rpc.handlers import CallRefused, Context
 from tests.replica.world import World
 from tests.service.kv.contexts import KEY, ME, Call, context_of
 from tests.service.kv.test_batches import write_to
@@ -29,7 +32,7 @@ class Burst:
         world.until(world.serves)
         this_node = context_of(world)
         self.host, self.turns = world.members[ME].host, this_node.overload.turns
-        service = KVService(this_node, AsyncClient, tick_ms=50)
+        self.service = service = KVService(this_node, AsyncClient, tick_ms=50)
         request = write_to(world.partition_of(KEY))
         self.calls = [service.begin_batch(request, cast("Context", Call())) for _ in range(CALLS)]
         world.run()
@@ -67,6 +70,35 @@ async def test_a_call_whose_turn_comes_too_late_is_refused_with_a_known_outcome(
     burst.turns.tick(0.0)
     burst.assert_rest_is_refused("overloaded")
     await burst.finish()
+
+
+@pytest.mark.parametrize("value_bytes", [1, 1 << 20])
+async def test_a_refused_call_frees_its_memory_without_the_garbage_collector(value_bytes) -> None:
+    burst, context = Burst(), cast("Context", Call())
+    request = write_to(burst.world.partition_of(KEY))
+    request.bodies[0] = encode_command(bytes((OperationKind.PUT,)), [KEY], [bytes(value_bytes)])
+
+    async def be_refused(context: Context) -> None:
+        try:
+            await burst.service.batch(request, context)
+        except (CallFailed, CallRefused):
+            return
+        pytest.fail("the call was served")
+
+    refused, kept = asyncio.create_task(be_refused(context)), weakref.ref(context)
+    del context  # whatever refers to the request also refers to its context
+    await asyncio.sleep(0)
+    gc.disable()
+    try:
+        burst.world.true_s += Call().time_remaining()
+        burst.turns.tick(0.0)
+        await refused
+        assert kept() is None
+    finally:
+        gc.enable()
+    await burst.finish()
+    errors = [call.future.exception() for call in burst.waiting if call.future.done()]
+    assert any(errors)
 
 
 async def test_a_waiting_call_is_not_started_with_the_rights_of_earlier_users() -> None:
