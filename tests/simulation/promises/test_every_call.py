@@ -18,6 +18,7 @@ pytestmark = pytest.mark.timeout(900)
 
 NOT_JUDGED = {
     "they send no request": {
+        "AsyncTransaction.using",
         *(
             f"AsyncClient.{name}"
             for name in ("from_url", "from_env", "encode", "decode", "index_of")

@@ -47,7 +47,7 @@ def test_leaders_leave_evenly_and_return_when_the_cpu_is_back(victim):
         [problem] = problems(status)
         assert problem.startswith(f"{machine.name} should not lead: it is short of CPU")
         card = _node_record(status, status.nodes[victim], None, _count_replicas(status))
-        assert (card["state"], "short of CPU" in card["notes"][0]) == ("degraded", True)
+        assert (card["state"], "short of CPU" in card["notes"][0]) == ("unfit", True)
         assert machine.running.metric_sources.this_node.is_short_of_cpu()
         operator.admin.run(take_a_snapshot(operator.kv))
         machine.cpu.share = None
