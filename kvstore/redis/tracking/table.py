@@ -133,7 +133,9 @@ class TrackingTable:
             elif key not in tracker.keys and not tracker.options.prefixes:
                 tracker.keys[key] = self.readers.setdefault(key, {})[tracker] = None
                 self._count(ENTRY_BYTES + len(key))
-                self.make_room()
+                if self._budget.free_bytes < 0:
+                    self.make_room()
+        self.make_room()
 
     def make_room(self) -> None:
         """Invalidates the oldest keys beyond `keys_max`. Beyond the budget, invalidates those of
