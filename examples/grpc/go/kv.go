@@ -38,7 +38,8 @@ func (kv *Connection) connect() (err error) {
 func (kv *Connection) recoverFrom(ctx context.Context, err error) error {
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted,
-		codes.Internal, codes.Canceled, codes.Unknown:
+		codes.Internal, codes.Canceled, codes.Unknown,
+		codes.Aborted: // a conflict, which lasts for seconds if a node dies in the middle of a transaction
 		if ctx.Err() == nil {
 			pause()
 			return kv.connect()

@@ -21,6 +21,7 @@ const OPTIONS = {
 };
 const TRANSIENT = [
   "UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "INTERNAL", "CANCELLED", "UNKNOWN",
+  "ABORTED", // a conflict, which lasts for seconds if a node dies in the middle of a transaction
 ].map((name) => grpc.status[name]);
 
 const BYTES_FIELDS = new Set(
