@@ -42,7 +42,7 @@ class WaitingCall:
         self.on_turn = on_turn
         self.weight = weight
         self.arrived_s = arrived_s
-        self.start_by_s = arrived_s + max(left_s - OVERLOAD_S, left_s / 2)
+        self.start_by_s = arrived_s + max(left_s - OVERLOAD_S, 0.8 * left_s)
         self.is_listing = is_listing
 
     def withdraw(self) -> None:

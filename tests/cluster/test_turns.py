@@ -79,6 +79,6 @@ def test_a_call_leaves_the_queue_when_it_is_withdrawn_or_can_no_longer_finish_in
     short, usual, withdrawn = call(left_s=0.4), call(is_listing=True), call()
     queue = queue_of([short, usual, withdrawn])
     withdrawn.withdraw()
-    late = [queue.take_late(now_s) for now_s in (0.1, 0.2, 4.4, 4.5)]
+    late = [queue.take_late(now_s) for now_s in (0.3, 0.35, 4.4, 4.5)]
     assert late == [[withdrawn], [short], [], [usual]]
     assert len(queue) == 0

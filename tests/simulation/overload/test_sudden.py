@@ -34,6 +34,28 @@ def test_a_sudden_burst_costs_few_leaders_and_few_unknown_outcomes(name, seeds):
     assert toll.served >= 0.8 * before.served * seeds / 5
 
 
+@pytest.mark.parametrize(
+    ("call", "clients"),
+    [
+        (lambda kv, pick: kv.get(f"{{hot}}{pick(99)}", timeout_s=1), 150),
+        (lambda kv, pick: kv.put(f"{{hot}}{pick(9999)}", b"x", timeout_s=1), 120),
+    ],
+    ids=["get", "put"],
+)
+def test_simultaneous_calls_that_need_most_of_a_short_timeout_are_served(call, clients):
+    with a_load(clients, partitions=3) as load:
+        for kv in load.clients:
+            load.run(kv.put("{hot}0", b"x"))
+            load.run(kv.get_many([f"k{number}" for number in range(40)]))  # connects to all nodes
+        load.stage.wait(1)
+        load.limit()
+        for kv in load.clients:
+            load.loop.spawn(load.call(call, kv))
+        load.stage.wait(2)
+        assert (len(load.calls), load.errors()) == (clients, [])
+        assert max(each.ended_s - each.began_s for each in load.calls) > 0.75
+
+
 def test_the_status_and_a_lock_are_served_behind_a_flood_of_puts():
     async def hold(kv):
         async with kv.lock("{hot}kept", ttl=5) as lock:
