@@ -84,7 +84,7 @@ async def count_keys(
         await SwitchToEventLoop()
     dispatcher, deadline_s = core.begin_nowait(timeout_s) or await core.begin(timeout_s)
     if may_be_refused:
-        if dispatcher.cluster.has_delays:
+        if dispatcher.cluster.has_delays and pages.earlier is None:
             await dispatcher.tickets.admit(key_range.partitions(dispatcher.partitions), deadline_s)
         dispatcher.check_page_backlog(ScanSection, deadline_s)
     merged, since_s = request_merged(dispatcher, pages, key_range, counts=True)

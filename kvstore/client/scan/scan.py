@@ -506,7 +506,7 @@ def begin_scan(
         )
         if may_be_refused:
             pages.deadline_s = deadline_s
-            if dispatcher.cluster.has_delays:
+            if dispatcher.cluster.has_delays and pages.earlier is None:
                 partitions = key_range.partitions(dispatcher.partitions)
                 admit, is_free = dispatcher.tickets.admit, kind.allows_any_replica
                 await waits.run(partial(admit, partitions, deadline_s, allows_any_replica=is_free))

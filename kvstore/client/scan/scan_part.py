@@ -76,6 +76,7 @@ class LivePageSource:
         self.receipts = receipts
         """Collects one receipt per page."""
         self.earlier: EarlierAttempt | None = None
+        """Set if the calling thread has begun the listing, which then needs no ticket."""
         self._query: Scan | None = None
         self._body = b""
         """The last query, encoded. The first pages of all partitions share it."""

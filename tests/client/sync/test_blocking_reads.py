@@ -245,6 +245,26 @@ def test_an_overload_holds_listings_back(background, kv, sent, name, monkeypatch
     assert len(sent) == 1
 
 
+@pytest.mark.parametrize("name", ["scan", "count"])
+def test_a_listing_that_began_before_an_overload_needs_no_ticket(background, kv, name, monkeypatch):
+    async def issue_no_ticket(node, request, _context):
+        response = node.honest(request)
+        response.delay_ms, response.is_overloaded, response.is_crowded = 900, True, True
+        return response
+
+    def hear_of_an_overload(*_arguments):
+        at_all_nodes(background, issue_no_ticket)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(kv.get_many, ROWS).result()
+        block_until(kv._client._is_overloaded)
+        raise direct.InDoubt
+
+    monkeypatch.setattr("kvstore.client.transport.node_health.REPORT_S_MAX", 3600.0)
+    monkeypatch.setattr(direct.DirectSockets, "ask_leaders", hear_of_an_overload)
+    assert READS[name](kv, timeout_s=20)
+    assert kv._client._is_overloaded()
+
+
 @each_read
 def test_a_second_thread_does_not_wait_for_the_first(background, kv, is_right, sent):
     async def hang_once(node, request, context):
