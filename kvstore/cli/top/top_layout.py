@@ -15,9 +15,10 @@ from kvstore.cli.top.top_figures import NodeFigures, TopFrame
 from kvstore.client.admin.health import Severity
 from kvstore.dashboard.activity import RateAndLatency
 
-FIXED_LINES: Final = 9
-"""The fixed lines: state, rates, advice, security, three table headers, and two empty lines."""
 _LINES_AROUND_TABLES: Final = 5
+"""Three table headers, and two empty lines."""
+FIXED_LINES: Final = _LINES_AROUND_TABLES + 4
+"""The lines around the tables, and one each for the state, rates, advice and security."""
 _STATE_LINES_MAX: Final = 2
 _ADVICE_LINES_MAX: Final = 4
 """Long advice takes its further lines from the tables."""

@@ -28,14 +28,9 @@ def let_conditions_decide(parts: TxnParts) -> None:
 
 
 def _has_condition(part: TxnPart) -> bool:
-    changes = (
-        change_of(kind, argument)
-        for kind, argument in zip(part.kinds, part.arguments, strict=True)
-        if kind == OperationKind.CHANGE
-    )
     return any(
-        each.if_absent or each.if_revision is not None or each.if_value is not None
-        for each in changes
+        kind == OperationKind.CHANGE and change_of(kind, argument).is_conditional
+        for kind, argument in zip(part.kinds, part.arguments, strict=True)
     )
 
 

@@ -224,7 +224,7 @@ def _discard(index: dict[bytes, dict[_T, None]], key: bytes, member: _T) -> None
 
 
 def _delete(entries: dict[_T, _V], key: _T) -> None:
-    """Deletes `key`. Rebuilds a sparse dict, because a dict never shrinks by itself."""
+    """Deletes `key`. Rebuilds a sparse dict, because a deletion never shrinks a dict."""
     del entries[key]
     if sys.getsizeof(entries) > _SPARSE_BYTES * (len(entries) + 2):
         kept = list(entries.items())
