@@ -152,7 +152,9 @@ class MapRefresher:
         pause_s = self._interval_s
         if self._failures:
             pause_s = min(BACKOFF_S_MAX, pause_s + backoff_s(self._failures, self._random))
-        self._not_before_s = loop.time() + self._stretched_s(pause_s)
+        # A pause may outlast the overload, and must then leave calls time for a failover.
+        pause_s = max(pause_s, min(self._stretched_s(pause_s), 2 * FAILOVER_S))
+        self._not_before_s = loop.time() + pause_s
         self._avoid.clear()
         self._prefer.clear()
         return is_adopted

@@ -207,6 +207,13 @@ def test_a_client_that_asked_for_leaders_before_the_election_soon_asks_again(ove
     assert overload.stage.result(reading) == b"old"
 
 
+def test_a_map_refresh_in_a_deep_overload_leaves_later_calls_time_for_theirs(overload):
+    overload.delay_s = 5.0
+    program = overload.begin()
+    program.run(program.kv.cluster_map())
+    assert program.run(program.kv.cluster_map(timeout_s=3)).nodes
+
+
 def test_all_calls_leave_a_hung_node_once_the_first_has_found_a_new_leader(overload):
     overload.delay_s = 0.51  # the second call is sent just before the new map arrives
     program = overload.begin(hot := overload.stage.leader(0))
