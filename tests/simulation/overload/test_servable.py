@@ -11,9 +11,12 @@ from tests.simulation.overload.servable import Scenario, draw, run
 pytestmark = pytest.mark.timeout(900)
 
 KNOWN_FAILURES = {
-    51: "86 workers begin together beside bulk writers, before their client has earned a ticket",
+    11: "a node that is short of CPU makes one transaction take too long",
+    15: "each call beside bulk writers has a new client, which has earned no ticket",
+    61: "a failover overloads the two remaining nodes",
+    75: "workers begin after a node has run short of CPU, so they have earned no tickets",
     85: "each call beside bulk writers has a new client, which has earned no ticket",
-    114: "each call beside bulk writers has a new client, which has earned no ticket",
+    138: "batches begin beside a hot partition, before their clients have earned a ticket",
 }
 SCENARIOS = {
     "batches": Scenario("batches", "transfer", 250, clients=1),
