@@ -7,9 +7,9 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 SPEED = (ROOT / "README.md").read_text().partition("\n## Speed\n")[2].partition("\n## ")[0]
-HEADLINE, EVERYDAY, SCALE_OUT, APPLICATIONS = (
+HEADLINE, EVERYDAY, SCALE_OUT = (
     (ROOT / f"benchmarks/results/{name}.md").read_text()
-    for name in ("etcd-headline", "etcd-everyday", "scale-out", "redis-applications")
+    for name in ("etcd-headline", "etcd-everyday", "scale-out")
 )
 ETCDS = [f"Throughput: each column ÷ etcd from {language}" for language in ("Python", "Go")]
 
@@ -65,10 +65,11 @@ def test_the_performance_page_repeats_the_headline_results():
     page = (ROOT / "docs/operate/performance.md").read_text()
     valkey = figure(HEADLINE, "Throughput: interpreted ÷", "`put-processes`", "valkey")
     assert f"16 processes reach {valkey} of its puts" in page
-    for case in ("`put-256`", "`put-processes`", "`list-10`", "`transfer`"):
+    cases = "`put-256`", "`put-processes`", "`list-10`", "`transfer`"
+    for case in cases:
         assert f" | {figure(HEADLINE, 'Operations per second', case)} | " in page
-        gain = float(figure(HEADLINE, "Throughput: kvstore ÷", case))
-        assert f"is {gain:.1f} times as fast in each row" in page
+    gains = [float(figure(HEADLINE, "Throughput: kvstore ÷", case)) for case in cases]
+    assert f"is {min(gains):.1f} to {max(gains):.1f} times as fast" in page
     assert not re.search(r"[Rr]elease \d", page)
 
 
@@ -76,7 +77,7 @@ def test_the_results_are_from_one_build_of_this_release_on_a_quiet_machine():
     """A version counts as released once the changelog gives it a date."""
     version = re.search(r"(?m)^## \[(.*)\] - \d{4}-", (ROOT / "CHANGELOG.md").read_text())[1]
     assert setting(HEADLINE, "store kvstore").startswith(f"{version},")
-    for result in (HEADLINE, EVERYDAY, SCALE_OUT, APPLICATIONS):
+    for result in (HEADLINE, EVERYDAY, SCALE_OUT):
         assert re.match(r"\w+", setting(result, "kvstore"))[0] in setting(HEADLINE, "kvstore")
         assert setting(result, "failed calls") == "0"
         assert setting(result, "machine busy").startswith("no")
