@@ -178,6 +178,32 @@ async def test_a_command_that_joins_overtakes_no_other(gateway: RedisGateway) ->
     assert await asyncio.gather(*(Peer(gateway)(each) for each in requests)) == [1, "OK", 1]
 
 
+async def test_an_mget_never_sees_half_of_the_keys_that_come_and_go_together(
+    peer: Peer, kv: Any
+) -> None:
+    first, second, usual = b"redis/0/a", b"redis/0/b", kv.get_many_records
+
+    def write_both(value: bytes | None) -> None:
+        kv.write(first, value)
+        kv.write(second, value)
+
+    async def read_before_the_creation(keys: Any, **_options: Any) -> Any:
+        write_both(b"1")
+        kv.get_many_records = read_after_the_deletion
+        return await usual(set(keys) - {first})
+
+    async def read_after_the_deletion(keys: Any, **_options: Any) -> Any:
+        found = await usual(set(keys) - {first})
+        write_both(None)
+        kv.get_many_records = usual
+        return found
+
+    await peer("PING")
+    kv.get_many_records = read_before_the_creation
+    assert await peer("MGET a b") == [None, None]
+    assert kv.get_many_records is usual
+
+
 async def test_a_late_command_gets_no_read_from_before_its_arrival(
     gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
