@@ -323,6 +323,8 @@ async def _reject_after(call, read):
     async def attempt(txn):
         seen.update(await read(txn, read_key))
         txn.do(_rejected(key))
+        # With two conditions, the rejection may come from a partition that is not the primary.
+        txn.put(f"unused{_tag(read_key)}", b"", if_absent=True)
 
     async def attempt_once():
         async with call.kv.begin() as txn:
