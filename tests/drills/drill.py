@@ -219,6 +219,8 @@ class Drill:
         self.start_application(self.main)
         require_equal(self.app.read(), self.ledger.state, "at the end")
         self.app.stop()
+        # On a fast host, all of the above takes less than one interval of the backup.
+        self._await(lambda: self._listed_spans(self._covered[-1]), "the backup offers a time")
         self.stop_mirror()
         self.stop_backup()
         self.end_coverage()

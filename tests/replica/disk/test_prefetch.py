@@ -218,8 +218,9 @@ def test_a_read_ahead_that_finds_no_free_file_descriptor_does_not_stop_the_node(
     assert reply.status is SectionStatus.OK
 
 
-@pytest.mark.parametrize("is_leader", [False, True])
-def test_a_replica_far_behind_its_log_takes_no_entries_until_it_has_caught_up(is_leader):
+@pytest.mark.parametrize(("is_leader", "ticks"), [(False, 0), (False, 1), (True, 1)])
+def test_a_replica_far_behind_its_log_takes_no_entries_until_it_has_caught_up(is_leader, ticks):
+    """Without ticks between the writes, a follower cannot ask its leader to pause in time."""
     world = ColdWorld(logs_bytes=2 << 20)
     world.do(PUT, KEYS[1:], b"old")
     world.chill()
@@ -231,7 +232,8 @@ def test_a_replica_far_behind_its_log_takes_no_entries_until_it_has_caught_up(is
     for key in KEYS[1:40]:
         world.send(PUT, [key], bytes(100_000))
         assert replica.leader is not None
-        world.tick()
+        world.run()
+        world.tick(ticks)
     assert replica.log.cached_bytes < (2 << 20) + 101_000
     world.finish_reads()
     world.do(PUT, [KEY], b"new")
