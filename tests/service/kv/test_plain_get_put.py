@@ -163,7 +163,8 @@ async def test_a_stopping_node_reports_that_a_put_may_have_been_applied(fast):
 async def test_a_users_client_stays_open_for_a_put_without_a_task(fast, monkeypatch):
     monkeypatch.setattr(user_clients, "CLIENTS_MAX", 1)
     others = AsyncClient(fast.cluster.endpoints)
-    clients = UserClients(others, lambda user: fast.client if user == "alice" else others)
+    of_alice_and_bob = iter([fast.client, others])
+    clients = UserClients(others, lambda _login: next(of_alice_and_bob))
 
     async def call_as(user):
         CALLER_CONTEXT.set(CallerContext(Caller("", user=user), Access(), None, None))
