@@ -32,7 +32,8 @@ def git_url(_folder: Path) -> str:
     uncommitted changes."""
     commit = subprocess.check_output(["git", "-C", ROOT, "rev-parse", "HEAD"], text=True)
     (line,) = (each for each in (ROOT / "README.md").read_text().splitlines() if " @ git+" in each)
-    line = line.replace("https://HOST/PATH/kvstore.git", ROOT.as_uri())
+    url = ROOT.as_uri().replace("://", "://localhost")  # older releases of pip demand a host
+    line = line.replace("https://HOST/PATH/kvstore.git", url)
     return line.replace("COMMIT", commit.strip())
 
 
