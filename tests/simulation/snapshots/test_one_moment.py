@@ -120,16 +120,19 @@ def test_a_committed_reader_no_longer_keeps_an_expired_key_visible(stage: Stage)
 
 
 @pytest.mark.usefixtures("lasting_intents")
-def test_an_aborted_reader_keeps_an_expired_key_until_the_pause_ends(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("written", [False, True], ids=["read", "written"])
+def test_an_aborted_transaction_keeps_an_expired_key_until_the_pause_ends(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch, written: bool
 ) -> None:
     reader, writer, other = stage.program(), stage.program(), stage.program()
     writer.run(writer.kv.put(FIRST, "1", ttl=0.3))
-    writer.start_until(writer.kv.transaction(then=[Get(FIRST), Put(LAST, "1")]), is_commit)
+    first = Put(FIRST, "2") if written else Get(FIRST)
+    writer.start_until(writer.kv.transaction(then=[first, Put(LAST, "1")]), is_commit)
     txn_id = intents(stage)[0].step.id
     other.run(abort(other.kv, LAST.encode(), txn_id, 1.0, unless_leased=False))
     stage.wait(0.5)
     reading = reader.start_until(read_snapshot(reader.kv), at(OPEN))
+    other.run(other.kv.get(FIRST))  # makes the leader ask for the outcome of a write
     monkeypatch.setattr(intent_resolver, "ABANDONED_AFTER_MS", 0)
     stage.wait(0.3)
     reader.release()
