@@ -69,6 +69,12 @@ def at_all_nodes(background, fault):
         node.always = fault
 
 
+async def overloaded(node, request, _context):
+    response = node.honest(request)
+    response.delay_ms, response.is_overloaded, response.is_crowded = 900, True, True
+    return response  # and never issue a ticket
+
+
 def release_nodes(background):
     for node in background.cluster.nodes.values():
         background.on_loop(node.release.set)
@@ -230,11 +236,6 @@ def test_large_values_are_left_to_the_event_loop(kv, sent, monkeypatch):
 
 @pytest.mark.parametrize("name", ["scan", "count"])
 def test_an_overload_holds_listings_back(background, kv, sent, name, monkeypatch):
-    async def overloaded(node, request, _context):
-        response = node.honest(request)
-        response.delay_ms, response.is_overloaded, response.is_crowded = 900, True, True
-        return response  # and never issue a ticket
-
     monkeypatch.setattr(blocking_reads, "DELAY_PAUSE_S", 0.0)
     monkeypatch.setattr("kvstore.client.transport.node_health.REPORT_S_MAX", 3600.0)
     at_all_nodes(background, overloaded)
@@ -247,13 +248,8 @@ def test_an_overload_holds_listings_back(background, kv, sent, name, monkeypatch
 
 @pytest.mark.parametrize("name", ["scan", "count"])
 def test_a_listing_that_began_before_an_overload_needs_no_ticket(background, kv, name, monkeypatch):
-    async def issue_no_ticket(node, request, _context):
-        response = node.honest(request)
-        response.delay_ms, response.is_overloaded, response.is_crowded = 900, True, True
-        return response
-
     def hear_of_an_overload(*_arguments):
-        at_all_nodes(background, issue_no_ticket)
+        at_all_nodes(background, overloaded)
         with ThreadPoolExecutor() as pool:
             pool.submit(kv.get_many, ROWS).result()
         block_until(kv._client._is_overloaded)
