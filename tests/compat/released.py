@@ -81,7 +81,8 @@ V0_9: Final = Release("0.9.0", "f76b453c", level=7)
 V0_10: Final = Release("0.10.0", "305b061d", level=7)
 V0_11: Final = Release("0.11.0", "aebcd7a3", level=8)
 V0_12: Final = Release("0.12.0", "32e0b97a", level=8)
-RELEASES: Final = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, V0_12)
+V0_13: Final = Release("0.13.0", "728fc633", level=8)
+RELEASES: Final = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, V0_12, V0_13)
 
 RELEASE: Final = {each.commit: each for each in RELEASES}[
     os.environ.get("RELEASED_COMMIT", RELEASES[-1].commit)
