@@ -51,6 +51,18 @@ def test_installing_kvstore_registers_the_plugin() -> None:
     assert hasattr(import_module(PLUGIN), "kvstore_cluster")
 
 
+def test_a_users_test_runs_in_the_checkout_without_the_plugins_of_our_tests(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The README installs only pytest, and runs it beside pyproject.toml."""
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    pytester.makepyprojecttoml((ROOT / "pyproject.toml").read_text())
+    pytester.makepyfile(test_orders="def test_order(): pass")
+    result = pytester.runpytest_subprocess("-p", PLUGIN, "test_orders.py")
+    assert result.ret == pytest.ExitCode.OK
+    result.assert_outcomes(passed=1, warnings=0)
+
+
 def test_tests_that_use_no_fixture_load_nothing_of_kvstore(
     pytester: pytest.Pytester, run: Run
 ) -> None:
