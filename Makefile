@@ -40,8 +40,12 @@ RELEASED_PYTHON := "$(CURDIR)/$(RELEASED)/venv/bin/python"
 # Selects among the tests of make test-upgrade, as pytest's -k does.
 UPGRADES ?=
 
-# make test-changed compares the checkout with this commit.
+# make test-changed and make coverage compare the checkout with this commit.
 BASE ?= main
+# Test files, folders and options of pytest, for make coverage and make mutmut.
+TESTS ?=
+# The source file that make mutmut changes.
+MODULE ?=
 
 # Names of mutants, or options: make mutants MUTANTS='--since main'
 MUTANTS ?=
@@ -52,7 +56,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools slow-list long-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools slow-list long-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -214,6 +218,20 @@ models: $(VENV)/pyvenv.cfg ## Check the models of the transactions exhaustively 
 
 mutants: $(READY_DEV) ## Plant known bugs and report which test finds each (an hour)
 	$(BIN)/python -m tools.mutants $(MUTANTS)
+
+# Measuring makes tests 2.5 times as slow, so some may fail. The list is still worth reading.
+coverage: export COVERAGE_ROOT := $(CURDIR)
+coverage: export COVERAGE_FILE := $(CURDIR)/build/coverage/data
+coverage: $(READY_DEV) ## List the branches changed since BASE that no test runs (BASE=main, TESTS=)
+	rm -rf build/coverage && mkdir -p build/coverage
+	-$(BIN)/coverage run -m pytest -m 'not nightly and not chaos' \
+		$(or $(TESTS),$$($(BIN)/python -m tools.changed_tests $(BASE)))
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage xml --quiet -o build/coverage/coverage.xml
+	$(BIN)/diff-cover build/coverage/coverage.xml --branch-coverage --include-untracked --compare-branch $(BASE)
+
+mutmut: $(READY_DEV) ## List the automatic changes to one module that its tests miss (MODULE=, TESTS=)
+	$(BIN)/python -m tools.surviving_mutants $(MODULE) $(TESTS)
 
 wheel: $(VENV)/pyvenv.cfg ## Build the release wheel, compiled by mypyc (5 minutes; needs a C compiler)
 	$(INSTALL) build

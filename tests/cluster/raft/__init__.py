@@ -10,6 +10,6 @@ Models (`tests/cluster/raft/twins`) are the simplest possible implementations of
 quorums, the log, progress of followers, reads and configurations. Hypothesis compares each model
 with the real implementation.
 
-The tests reach every branch of `cluster/raft` except three that are unreachable. `pytest
-tests/cluster/raft --cov=cluster/raft --cov-branch --cov-report=term-missing` shows that.
+The tests reach every branch of `cluster/raft` except three that are unreachable. `make coverage
+TESTS=tests/cluster/raft` writes that to build/coverage/coverage.xml.
 """
