@@ -138,7 +138,7 @@ class NodeHealth:
         self.reports: dict[str, _Report] = {}
         """The latest report of each node that has a delay. Empty in a healthy cluster, so the
         frequent paths test only this."""
-        self.on_overload_end: Callable[[], object] = int
+        self.on_overload_end: Callable[[], object] | None = None
         """Called when a node no longer counts as overloaded."""
 
     def adopt_map(self, cluster_map: ClusterMap) -> None:
@@ -173,7 +173,9 @@ class NodeHealth:
             if partition >= len(self._partitions):
                 continue
             route = self._partitions[partition]
-            if route.leader != leader and leader in route.replicas and not self._is_down(leader):
+            if route.leader == leader:
+                continue
+            if leader in route.replicas and not self._is_down(leader):
                 route.leader = leader
                 changed.append(partition)
         return changed
@@ -225,8 +227,9 @@ class NodeHealth:
         route = self._partitions[partition]
         others = [each for each in route.replicas if each not in asked]
         for each in sorted(others, key=self.is_slow):
-            is_usable = not self._is_down(each) and not self._is_skipped(route, each)
-            if is_usable and (may_be_slow or not self.is_slow(each)):
+            if self._is_down(each) or self._is_skipped(route, each):
+                continue
+            if may_be_slow or not self.is_slow(each):
                 return each
         return None
 
@@ -300,7 +303,9 @@ class NodeHealth:
         if self._silent:
             self._silent.discard(address)
         pace.was_slow = took_s >= SLOW_S
-        if is_served and not 0 < pace.fastest_s <= took_s:
+        if not is_served:
+            return
+        if pace.fastest_s == 0 or took_s < pace.fastest_s:
             pace.fastest_s = took_s
 
     def slow_after_s(self, address: str, timeout_s: float) -> float:
@@ -321,20 +326,23 @@ class NodeHealth:
     ) -> None:
         """Records what a response of the node at `address` has said."""
         now_s = self._now_s()
-        if delay_ms or self.reports:
-            reports = {
-                at: each
-                for at, each in self.reports.items()
-                if at != address and each.until_s > now_s
-            }
-            if delay_ms:
-                reports[address] = _Report(
-                    delay_ms / 1000, is_overloaded, is_crowded, now_s + REPORT_S_MAX
-                )
-            before = self.reports.get(address)
-            self.reports = reports  # other threads may be reading the former dict
-            if before is not None and before.is_overloaded and not (delay_ms and is_overloaded):
-                self.on_overload_end()
+        if not delay_ms and not self.reports:
+            return
+        was_overloaded = self._has_reported_overload(address)
+        reports = {
+            at: each for at, each in self.reports.items() if at != address and each.until_s > now_s
+        }
+        if delay_ms:
+            until_s = now_s + REPORT_S_MAX
+            reports[address] = _Report(delay_ms / 1000, is_overloaded, is_crowded, until_s)
+        self.reports = reports  # other threads may be reading the former dict
+        has_overload_ended = was_overloaded and not self._has_reported_overload(address)
+        if has_overload_ended and self.on_overload_end is not None:
+            self.on_overload_end()
+
+    def _has_reported_overload(self, address: str) -> bool:
+        report = self.reports.get(address)
+        return report is not None and report.is_overloaded
 
     def overloaded(self) -> dict[str, float]:
         """Returns the delay of each overloaded node, by address."""
@@ -357,13 +365,17 @@ class NodeHealth:
         """
         now_s, delay_s = self._now_s(), 0.0
         for at, each in self.reports.items():
-            if (each.is_overloaded or address in ("", at)) and each.until_s > now_s:
+            if each.until_s <= now_s:
+                continue
+            if each.is_overloaded or address in ("", at):
                 delay_s = max(delay_s, each.delay_s)
         return delay_s
 
     def timer_s(self, usual_s: float, address: str = "") -> float:
         """Returns how long to wait for the node at `address`, where `usual_s` would be normal."""
-        return max(usual_s, _DELAYS_PER_TIMER * self.delay_s(address)) if self.reports else usual_s
+        if not self.reports:
+            return usual_s
+        return max(usual_s, _DELAYS_PER_TIMER * self.delay_s(address))
 
     def retry_timer_s(self, usual_s: float, address: str, timeout_s: float) -> float:
         """Returns when a call with `timeout_s` counts as slow, where `usual_s` would be normal.
@@ -394,6 +406,7 @@ class NodeHealth:
 
     def note(self, address: str) -> str:
         """Returns what an error adds to the `address` of a node, if the cluster is overloaded."""
-        if not (self.reports and (overloaded := self.overloaded())):
+        overloaded = self.overloaded()
+        if not overloaded:
             return ""
         return ", overloaded" if address in overloaded else ", in an overloaded cluster"
