@@ -37,9 +37,9 @@ from kvstore.cluster.ids import META_GROUP, GroupId
 from kvstore.cluster.raft.messages import Entry
 from kvstore.codec.peer.scrub import is_mark, split_after_marks
 from kvstore.errors import ResourceExhausted
+from kvstore.replica.byte_budget import ByteBudget
 from kvstore.replica.disk.read_ahead import ReadAhead
 from kvstore.replica.replica import Replica
-from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.apply.applier import BatchWork
 from kvstore.storage.apply.cold_reads import ColdReads, NotCached
 from kvstore.storage.apply.meta_machine import MetaStateMachine
@@ -95,7 +95,7 @@ class ApplyQueue:
         self._on_map = on_map
         self._read_ahead = read_ahead
         self._logs_bytes = logs_bytes
-        self._budget = TurnBudget(TURN_BYTES_MAX, schedule_round)
+        self._budget = ByteBudget(TURN_BYTES_MAX, schedule_round)
         self.is_behind = False
         """Whether entries that were due had to wait for a later turn."""
         # Each group's bundles in log order. The group that has waited longest comes first.

@@ -10,6 +10,7 @@ from typing import Final
 from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.messages import Entry
 from kvstore.replica.apply_queue import ApplyQueue
+from kvstore.replica.byte_budget import ByteBudget
 from kvstore.replica.context import HostContext, HostHooks
 from kvstore.replica.disk.prefetch import Prefetcher
 from kvstore.replica.disk.range_reads import RangeReads
@@ -37,7 +38,6 @@ from kvstore.replica.scrub.scrubber import Scrubber, ScrubPolicy
 from kvstore.replica.snapshot.installer import SnapshotInstaller
 from kvstore.replica.snapshot.receiver import SnapshotReceiver
 from kvstore.replica.snapshot.sender import SnapshotSender
-from kvstore.replica.turn_budget import TurnBudget
 from kvstore.replica.watch.feeds import PartitionFeeds
 from kvstore.replica.watch.history import HistoryLimits, HistoryRetention
 
@@ -90,7 +90,7 @@ class HostParts:
         )
         self.scan_views: Final = ScanViews(shared)
         self.intent_reads: Final = IntentReads(shared, self.pauses)
-        self.read_budget: Final = TurnBudget(TURN_READ_BYTES_MAX, shared.scheduler.schedule)
+        self.read_budget: Final = ByteBudget(TURN_READ_BYTES_MAX, shared.scheduler.schedule)
         self.reads: Final = ReadServer(
             self.scan_views, self.expirer, self.intent_reads, self.read_budget
         )

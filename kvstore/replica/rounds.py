@@ -9,7 +9,7 @@
 
 A round runs once per turn of the event loop in which anything happened, so its cost grows with the
 amount of work, not with the number of groups. Applying and reading each have a budget per turn
-(turn_budget.py).
+(byte_budget.py).
 """
 
 from __future__ import annotations

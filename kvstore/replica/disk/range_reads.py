@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from kvstore.replica.byte_budget import PAUSE_ROUNDS
 from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
-from kvstore.replica.turn_budget import PAUSE_ROUNDS
 from kvstore.storage.engine.engine import PAGE_S_MAX
 
 

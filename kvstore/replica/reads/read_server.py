@@ -12,12 +12,12 @@ from typing import Final
 from kvstore.codec.byteslist import encode_optional_list
 from kvstore.codec.scan import Scan, ViewAction, encode_page
 from kvstore.errors import ResourceExhausted
+from kvstore.replica.byte_budget import ByteBudget
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.reads.scan_views import ScanViews
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus, TransactionsRead
-from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.engine.engine import PAGE_S_MAX, Engine
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import (
@@ -91,7 +91,7 @@ class ReadServer:
     """Serves confirmed linearizable reads, within the read budget of each turn."""
 
     def __init__(
-        self, views: ScanViews, expirer: KeyExpirer, intent_reads: IntentReads, budget: TurnBudget
+        self, views: ScanViews, expirer: KeyExpirer, intent_reads: IntentReads, budget: ByteBudget
     ) -> None:
         self._budget = budget
         self._expirer = expirer

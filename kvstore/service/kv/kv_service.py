@@ -60,7 +60,7 @@ class KVService:
         `Watch` streams have fetched and cannot send yet.
         """
         self._this_node = this_node
-        self._turns = this_node.overload.turns
+        self._batch_limiter = this_node.overload.batch_limiter
         self._tick_s = tick_ms / 1000
         self._quota = ResponseQuota(responses_bytes)
         self._events = EventCalls(this_node, self._quota, self._tick_s)
@@ -136,7 +136,7 @@ class KVService:
             if is_small(request, size):
                 self._submit_in_turn(call, request, size, context)
             else:
-                if not self._turns.try_start(request, size):
+                if not self._batch_limiter.try_start(request, size):
                     await self._turn_of(request, context)
                 ticks_left = partial(
                     self._ticks_until, self._this_node.host.monotonic_s() + time_left_s(context)
@@ -191,7 +191,7 @@ class KVService:
     def _submit_in_turn(
         self, call: BatchCall, request: pb.BatchRequest, size: int, context: Context
     ) -> None:
-        if self._turns.try_start(request, size):
+        if self._batch_limiter.try_start(request, size):
             self._submit(call, request, context)
         else:
             as_caller = partial(copy_context().run, self._submit, call, request, context)
@@ -221,7 +221,7 @@ class KVService:
             self._check(request)
             start()
 
-        self._turns.wait(request, time_left_s(context), outcome, check_and_start)
+        self._batch_limiter.wait(request, time_left_s(context), outcome, check_and_start)
 
     def _submit(self, call: BatchCall, request: pb.BatchRequest, context: Context) -> None:
         ticks = int(time_left_s(context) / self._tick_s)

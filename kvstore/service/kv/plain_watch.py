@@ -19,7 +19,7 @@ from kvstore.client.watch.watch import AsyncWatch, run_of
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
+from kvstore.service.kv.call_limiter import CallLimiter
 from kvstore.service.kv.plain_messages import record_message
 from kvstore.service.kv.quotas import SMALL_BYTES, quota_owner
 from kvstore.service.kv.watch_outages import WatchOutages
@@ -87,14 +87,14 @@ class WatchCalls:
         self._unread = UnreadMessages(unread_bytes)
         self._caller_client = caller_client
         self._calls = WatchLimiter(WATCHES_MAX, "watches are open")
-        self._per_turn_limiter = PerTurnLimiter(STARTS_PER_TURN)
+        self._call_limiter = CallLimiter(STARTS_PER_TURN)
         self._open: dict[AsyncWatch[bytes], None] = {}
         self._is_stopping = False
 
     async def watch(self, request: pb.WatchRequest, context: Context) -> None:
         """Streams changes until the caller cancels."""
         with self._calls.waiting(request, context):
-            await self._per_turn_limiter.enter()
+            await self._call_limiter.enter()
             caller = quota_owner(context)
             stream = _Stream(context, caller, ReadAhead(self._read_ahead, caller))
             try:

@@ -23,7 +23,7 @@ from kvstore.proof.simulation.runtime.cpu import SimulatedCpu
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, Login
-from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
+from kvstore.service.kv.call_limiter import CallLimiter
 from kvstore.service.rpc.listener import ACCEPTS_PER_TURN
 
 _HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
@@ -189,7 +189,7 @@ class SimulatedServer:
         self.overload_listeners: dict[Callable[[int], None], None] = {}
         """For each open connection, what sends an announcement to its client."""
         self.on_activity: Callable[[], None] = lambda: None
-        self._accepts = PerTurnLimiter(ACCEPTS_PER_TURN)
+        self._accepts = CallLimiter(ACCEPTS_PER_TURN)
         self.is_open = False
         self.is_serving = False
 

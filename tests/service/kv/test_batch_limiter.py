@@ -31,7 +31,7 @@ class Burst:
         self.world = world = World(size=1)
         world.until(world.serves)
         this_node = context_of(world)
-        self.host, self.turns = world.members[ME].host, this_node.overload.turns
+        self.host, self.limiter = world.members[ME].host, this_node.overload.batch_limiter
         self.service = service = KVService(this_node, AsyncClient, tick_ms=50)
         request = write_to(world.partition_of(KEY))
         self.calls = [service.begin_batch(request, cast("Context", Call())) for _ in range(CALLS)]
@@ -41,7 +41,7 @@ class Burst:
         assert 0 < len(self.started) < CALLS / 2
 
     async def finish(self) -> None:
-        while self.turns.is_full:
+        while self.limiter.is_full:
             await asyncio.sleep(0)
             self.world.run()
 
@@ -67,7 +67,7 @@ async def test_the_calls_of_a_burst_are_applied_in_their_order() -> None:
 async def test_a_call_whose_turn_comes_too_late_is_refused_with_a_known_outcome() -> None:
     burst = Burst()
     burst.world.true_s += Call().time_remaining() - 1.2
-    burst.turns.tick(0.0)
+    burst.limiter.tick(0.0)
     burst.assert_rest_is_refused("overloaded")
     await burst.finish()
 
@@ -91,7 +91,7 @@ async def test_a_refused_call_frees_its_memory_without_the_garbage_collector(val
     gc.disable()
     try:
         burst.world.true_s += Call().time_remaining()
-        burst.turns.tick(0.0)
+        burst.limiter.tick(0.0)
         await refused
         assert kept() is None
     finally:

@@ -6,7 +6,7 @@ import asyncio
 from collections import deque
 
 
-class PerTurnLimiter:
+class CallLimiter:
     """Lets a limited number of calls pass in each turn of the event loop, in order of arrival.
 
     Thousands of watchers may call at the same moment. Serving them all in one turn would delay the

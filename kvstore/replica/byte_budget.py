@@ -15,7 +15,7 @@ PAUSE_ROUNDS: Final = 2
 no time, and let the node run overdue ticks, send heartbeats and receive peer messages."""
 
 
-class TurnBudget:
+class ByteBudget:
     """The bytes that may still be processed in this turn of the event loop.
 
     Work that has begun may overdraw the budget: a command or a read is never split.

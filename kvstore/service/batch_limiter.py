@@ -23,8 +23,11 @@ _BYTES_PER_WEIGHT: Final = 512
 """A call weighs 1, plus 1 for each section and for each such number of bytes."""
 
 
-class Turns:
-    """The `Batch` calls of one node that wait for a turn."""
+class BatchLimiter:
+    """Limits the weight of the `Batch` calls that a node starts in one turn of its event loop.
+
+    The entry "turn" of docs/reference/glossary.md compares the three limits on a turn.
+    """
 
     def __init__(self, host: Host, on_start: Callable[[pb.BatchRequest], None] | None) -> None:
         """`on_start` gets each call as it starts, so that a simulation can charge its work."""

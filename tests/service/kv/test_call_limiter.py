@@ -1,14 +1,14 @@
-"""`PerTurnLimiter` admits only a few calls in each turn of the event loop."""
+"""`CallLimiter` admits only a few calls in each turn of the event loop."""
 
 from __future__ import annotations
 
 import asyncio
 
-from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
+from kvstore.service.kv.call_limiter import CallLimiter
 
 
 async def test_calls_are_admitted_in_order_and_a_cancelled_one_takes_no_slot() -> None:
-    limiter = PerTurnLimiter(per_turn=2)
+    limiter = CallLimiter(per_turn=2)
     passed: list[int] = []
 
     async def call(number: int) -> None:
