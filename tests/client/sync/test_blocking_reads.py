@@ -12,9 +12,11 @@ import pytest
 
 from kvstore import Client, ClientClosed, Codec, KVStoreError, ScanExpired, Unavailable
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.read_sections import decode_records
 from kvstore.client.sync import blocking_reads, direct
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from kvstore.cluster.levels import LEVEL
+from kvstore.codec.byteslist import encode_optional_list
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.blocking import BlockingConnection
 from tests.client.fake_cluster import every_section, hang
@@ -190,6 +192,18 @@ def test_a_read_is_repeated_on_the_event_loop_after_a_refusal(background, kv, is
     for node in background.cluster.nodes.values():
         node.faults.append(every_section(kv_pb2.SECTION_STATUS_UNAVAILABLE))
     assert is_right(kv)
+    assert sent
+
+
+def test_the_keys_that_do_not_fit_into_a_response_are_read_again(background, kv, sent):
+    async def first_record_only(node, request, _context):
+        response = node.honest(request)
+        for at, result in enumerate(response.results):
+            response.results[at] = encode_optional_list(decode_records(result)[:1])
+        return response
+
+    at_all_nodes(background, first_record_only)
+    assert kv.get_many([*ROWS, b"absent"]) == ROWS
     assert sent
 
 

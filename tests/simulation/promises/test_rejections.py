@@ -61,12 +61,10 @@ async def by_begin(kv, write):
 RETRYING = [by_then, by_otherwise, by_run, by_range]
 
 
-@pytest.mark.parametrize("error", WRITES)
-@pytest.mark.parametrize("book", RETRYING)
-def test_a_write_that_failed_only_while_an_absent_key_existed_is_retried(stage, book, error):
-    caller, other = stage.program(), stage.program()
+def book_while_the_seat_comes_and_goes(stage, caller, other, call):
+    """SEAT is taken only while CLOSED exists, so `call` must book it in the end."""
     is_prepare = has_step(OperationKind.PREPARE)
-    booking = caller.start_until(book(caller.kv, WRITES[error]), is_prepare)
+    booking = caller.start_until(call, is_prepare)
     other.run(other.kv.put(CLOSED, "yes"))
     other.run(other.kv.put(SEAT, "taken"))
     caller.release()
@@ -78,6 +76,34 @@ def test_a_write_that_failed_only_while_an_absent_key_existed_is_retried(stage, 
 
     stage.result(booking)
     assert other.run(other.kv.get(SEAT)) == b"1"
+
+
+@pytest.mark.parametrize("error", WRITES)
+@pytest.mark.parametrize("book", RETRYING)
+def test_a_write_that_failed_only_while_an_absent_key_existed_is_retried(stage, book, error):
+    caller, other = stage.program(), stage.program()
+    book_while_the_seat_comes_and_goes(stage, caller, other, book(caller.kv, WRITES[error]))
+
+
+@pytest.mark.parametrize("condition", [{"if_absent": True}, {"if_revision": 0}], ids=str)
+@pytest.mark.parametrize("is_one_call", [False, True])
+def test_a_condition_that_failed_only_while_an_absent_key_existed_is_tried_again(
+    stage, condition, is_one_call
+):
+    caller, other = stage.program(), stage.program()
+    # The second condition keeps CLOSED in the primary partition.
+    writes = [Put(SEAT, "1", **condition), Put(key_in(3, "ticket/"), "1", if_absent=True)]
+
+    async def unless_closed(txn):
+        if not await txn.exists(CLOSED):
+            for write in writes:
+                txn.do(write)
+
+    if is_one_call:
+        call = caller.kv.transaction([Compare.absent(CLOSED)], writes)
+    else:
+        call = caller.kv.run(unless_closed)
+    book_while_the_seat_comes_and_goes(stage, caller, other, call)
 
 
 @pytest.mark.parametrize("is_present", [False, True])
@@ -135,7 +161,14 @@ def test_confirming_a_rejection_causes_no_conflict_for_other_rejected_writes(sta
 
 
 @pytest.mark.parametrize(
-    ("condition", "commits"), [({"if_revision": 1}, False), ({"if_absent": True}, True)]
+    ("condition", "commits"),
+    [
+        ({"if_revision": 1}, False),
+        ({"if_revision": 0}, True),
+        ({"if_revision": 10**9}, True),
+        ({"if_absent": True}, True),
+        ({"if_value": "a"}, True),
+    ],
 )
 def test_a_rejected_key_is_checked_again_unless_its_revision_is_outdated(stage, condition, commits):
     caller = stage.program()
