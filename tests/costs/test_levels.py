@@ -52,5 +52,5 @@ def test_the_keys_of_large_folders_are_skipped(stage, partitions, folder_keys, r
     assert level <= 2 * RELEASED_LINES[partitions]
     if (partitions, folder_keys) == (16, 3000):
         reason = "a request for each folder and partition costs more than its 190 keys"
-        request.applymarker(pytest.mark.xfail(reason=reason, strict=False))
+        request.applymarker(pytest.mark.xfail(reason=reason))
     assert level <= 2 * node_lines(stage, 3 * folder_keys)

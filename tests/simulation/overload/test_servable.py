@@ -1,7 +1,8 @@
-"""Overload control refuses nothing that the cluster could serve.
+"""Overload control should refuse nothing that the cluster could serve.
 
 If every call of a load succeeds within 0.8 of its timeout without the control, then at most one
-call in a thousand may fail with it. `make chaos-overload` runs 200 seeds.
+call in a thousand may fail with it. `make chaos-overload` runs 200 seeds, and those in
+KNOWN_FAILURES break this rule.
 """
 
 import pytest
@@ -29,7 +30,7 @@ SCENARIOS = {
 def case(seed):
     marks = [pytest.mark.chaos] * (seed != 13)
     if seed in KNOWN_FAILURES:
-        marks.append(pytest.mark.xfail(reason=KNOWN_FAILURES[seed], strict=False))
+        marks.append(pytest.mark.xfail(raises=AssertionError, reason=KNOWN_FAILURES[seed]))
     return pytest.param(seed, marks=marks)
 
 

@@ -76,6 +76,9 @@ def test_the_status_and_a_lock_are_served_behind_a_flood_of_puts():
         assert (load.errors(), load.terms()) == ([], terms)
 
 
+@pytest.mark.xfail(
+    raises=AssertionError, reason="the job keeps the nodes crowded, so no ticket can be earned"
+)
 def test_an_application_that_starts_after_a_batch_job_gets_its_share():
     job: list[bool] = []
 
@@ -98,7 +101,7 @@ def test_an_application_that_starts_after_a_batch_job_gets_its_share():
         job.clear()
         load.calls.clear()
         load.offer(CALLS["update"], 15, 8, lambda: application)
-        assert len(load.errors()) / len(load.calls) <= 2 * sum(job) / len(job)
+        assert len(load.errors()) / len(load.calls) <= sum(job) / len(job)
 
 
 async def save(kv, pick):

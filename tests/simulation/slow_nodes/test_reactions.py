@@ -130,6 +130,7 @@ def assert_reaction_is_the_best(scenario):
         if scenario.seed in KNOWN_LOSSES:
             pytest.xfail(KNOWN_LOSSES[scenario.seed])
         raise
+    assert scenario.seed not in KNOWN_LOSSES, "the seed passes, so remove it from KNOWN_LOSSES"
 
 
 @pytest.mark.timeout(900)
@@ -206,7 +207,7 @@ def test_a_slow_leader_stays_if_the_election_would_need_a_slow_disk(fault):
         pytest.param(
             Fault("slow CPU", 0, 0.01),
             id="less slow CPU",
-            marks=pytest.mark.xfail(reason="the reaction gains only 8%", strict=False),
+            marks=pytest.mark.xfail(reason="the reaction gains only 8%"),
         ),
     ],
     ids=lambda each: each.kind,
