@@ -42,7 +42,7 @@ UPGRADES ?=
 
 # make test-changed and make coverage compare the checkout with this commit.
 BASE ?= main
-# Test files, folders and options of pytest, for make coverage and make mutmut.
+# Test files, folders and options of pytest, for make coverage, mutmut and durations.
 TESTS ?=
 # The source file that make mutmut changes.
 MODULE ?=
@@ -56,10 +56,18 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools slow-list long-list chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
-help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+# Two hash signs describe an everyday target, and three describe one that only help-all lists.
+EVERYDAY := \#\#
+RARE := \#\#\#
+list = awk -F ':.*$(EVERYDAY) ' '/$(1)/ {printf "make %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+
+help:
+	@$(call list,^[a-z%-]+:.* $(EVERYDAY) )
+
+help-all: ## Also list the parts of these targets, and the rarer ones
+	@$(call list,^[a-z%-]+:.*$(EVERYDAY) )
 
 environment: $(READY_DEV) ## Install all development packages in .venv (1.4 GB; needs a C compiler)
 
@@ -117,7 +125,7 @@ TOOLS := tests/proof tests/mutants tests/checks
 WITHOUT_TOOLS := $(TOOLS:%=--ignore %)
 
 test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (7 minutes)
-	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) --without-large-packages -m 'not slow and not chaos'
+	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) --stage quick -m 'not slow and not chaos'
 
 test-all: test test-slow test-tools ## Run test, test-slow and test-tools (50 minutes; installs 1.4 GB; needs a C compiler)
 
@@ -127,80 +135,80 @@ test-changed: check ## Run make check, and the tests of the packages changed sin
 		echo "tests for the changes since $(BASE): $${tests:-none}"; \
 		test -z "$$tests" || $(PYTEST) --numprocesses 4 -m 'not nightly and not chaos' $$tests || test $$? = 5
 
-test-slow: test-no-clock test-real-clock ## Run the other tests of the product, with a sample of each campaign (39 minutes)
+test-slow: test-no-clock test-real-clock ### Run the other tests of the product, with a sample of each campaign (39 minutes)
 
 SLOW := slow and not nightly and not chaos
-test-no-clock: $(READY_DEV) ## Run the part of test-slow that is pure or simulated (11 minutes)
-	$(PYTEST) --numprocesses 2 $(WITHOUT_TOOLS) -m '$(SLOW) and no_clock'
+test-no-clock: $(READY_DEV) ### Run the part of test-slow that is pure or simulated (11 minutes)
+	$(PYTEST) --numprocesses 2 $(WITHOUT_TOOLS) --stage no-clock -m '$(SLOW) and no_clock'
 
 # Each file runs in one worker, so that its tests share one cluster.
-test-real-clock: $(READY_DEV) ## Run the rest of test-slow, mostly on real nodes (28 minutes)
+test-real-clock: $(READY_DEV) ### Run the rest of test-slow, mostly on real nodes (28 minutes)
 	$(PYTEST) --numprocesses 5 --dist loadfile --no-loadscope-reorder --longest-first \
-		$(WITHOUT_TOOLS) -m '$(SLOW) and not no_clock'
+		$(WITHOUT_TOOLS) --stage real-clock -m '$(SLOW) and not no_clock'
 
-test-nightly: $(READY_DEV) ## Run the rest of the campaigns in tests/nightly.toml (35 minutes)
+test-nightly: $(READY_DEV) ### Run the rest of the campaigns in tests/nightly.toml (35 minutes)
 	$(PYTEST) --numprocesses 4 -m 'nightly and not chaos'
 
-test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge, the mutants and this Makefile (4 minutes)
+test-tools: $(READY_DEV) ### Test the simulator, chaos, the judge, the mutants and this Makefile (4 minutes)
 	$(PYTEST) --numprocesses 2 $(TOOLS)
 
-slow-list: $(READY_DEV) ## Time the tests on an otherwise idle machine, and update tests/slow.txt (10 minutes)
-	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'not process and not chaos' --record-slow
+durations: $(READY_DEV) ### Time tests on an idle machine, and update tests/durations.txt (TESTS=; all take an hour)
+	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) --record-durations \
+		-m 'not chaos and not (nightly and process)' $(TESTS)
 
-long-list: ## Update tests/long_files.txt from the times of the last .ci/run
-	grep -q . build/ci/times
-	awk '{sub(/::.*/, "", $$3); s[$$3] += $$2} END {for (f in s) if (s[f] >= 60) print s[f], f}' build/ci/times | \
-		sort -rn | cut -d ' ' -f 2 | xargs grep -lE 'mark\.process|^async def test' >tests/long_files.txt
+chaos-%: FORCE ## Run a campaign of faults by name, such as chaos-redis; chaos-list names them
+	@$(call list,^chaos[a-z-]*:.* $(RARE) )
+	@test $* = list
 
 # Run as root, so that the tests can fill disks. These variables set the length:
 #   KVSTORE_CHAOS_ROUNDS   runs of kvstore chaos, two minutes each (10)
 #   KVSTORE_CHAOS_KILLS    leaders killed (20)
 #   KVSTORE_CHAOS_PASSES   passes from three nodes to six and back (10)
-chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they grow and shrink (50 minutes)
+chaos: $(READY_DEV) ### Inject all kinds of faults into real clusters while they grow and shrink (50 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_kill_rounds.py tests/chaos/test_exactly_once_rounds.py \
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
 		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
 		tests/chaos/test_hundred_nodes.py \
 		tests/proof/workloads/test_planted_bugs.py tests/datatools tests/outages -m chaos -s
 
-chaos-proxies: $(READY_DEV) ## Inject faults under clients in Python, Node.js and Go, directly and behind nginx, HAProxy and the HTTP gateway (15 minutes)
+chaos-proxies: $(READY_DEV) ### Inject faults under clients in Python, Node.js and Go, directly and behind nginx, HAProxy and the HTTP gateway (15 minutes)
 	$(BIN)/python -m pytest tests/proxies tests/http -m chaos -s
 
-chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (15 minutes)
+chaos-redis: $(READY_DEV) ### Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (15 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
 		tests/redis/streams tests/redis/libraries -m chaos -s
 
-chaos-gateways: $(READY_DEV) ## Simulate two Redis gateways under faults, and clients with local caches, in 250 seeds (10 minutes)
+chaos-gateways: $(READY_DEV) ### Simulate two Redis gateways under faults, and clients with local caches, in 250 seeds (10 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/gateways -m chaos
 
-chaos-races: $(READY_DEV) ## Search for orders of messages that break the invariants of transactions, snapshots, TTLs and fences (15 minutes)
+chaos-races: $(READY_DEV) ### Search for orders of messages that break the invariants of transactions, snapshots, TTLs and fences (15 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/races -m chaos
 
-chaos-access: $(READY_DEV) ## Revoke tokens and shrink roles beside simulated faults, in 200 seeds (5 minutes)
+chaos-access: $(READY_DEV) ### Revoke tokens and shrink roles beside simulated faults, in 200 seeds (5 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/access -m chaos
 
-chaos-operator: $(READY_DEV) ## Simulate an operator who stops nodes, edits flags and boots old machines, in 200 seeds (15 minutes)
+chaos-operator: $(READY_DEV) ### Simulate an operator who stops nodes, edits flags and boots old machines, in 200 seeds (15 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/careless tests/simulation/survival -m chaos
 
-chaos-overload: $(READY_DEV) ## Check that overload control refuses no load that the cluster can serve, in 200 seeds (10 minutes)
+chaos-overload: $(READY_DEV) ### Compare servable loads with and without overload control, in 200 seeds, of which some are known to fail (10 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/overload -m chaos
 
-chaos-slow-nodes: $(READY_DEV) ## Compare the reactions to slow nodes with doing nothing, in 300 seeds, and load a busy host (30 minutes)
+chaos-slow-nodes: $(READY_DEV) ### Compare the reactions to slow nodes with doing nothing, in 300 seeds, and load a busy host (30 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/slow_nodes tests/process/faults/test_slow_cpu.py -m chaos
 
-chaos-docker: $(READY) ## Inject faults into a cluster of containers and check the history (2 minutes; needs Docker; CHAOS=)
+chaos-docker: $(READY) ### Inject faults into a cluster of containers and check the history (2 minutes; needs Docker; CHAOS=)
 	$(BIN)/kvstore chaos --compose docker-compose.yml $(CHAOS)
 
-chaos-compose: $(READY_TEST) ## End chaos runs in every way beside a user's project, with Compose 1.29 and 2 (25 minutes; needs Docker or root)
+chaos-compose: $(READY_TEST) ### End chaos runs in every way beside a user's project, with Compose 1.29 and 2 (25 minutes; needs Docker or root)
 	tests/docker/compose_check.sh $(BIN)/python -m pytest tests/docker -m chaos
 
-chaos-zones: $(COMPILED_READY) ## Inject lasting faults into nine hosts in three zones, with TLS and a Redis gateway (20 minutes; needs root)
+chaos-zones: $(COMPILED_READY) ### Inject lasting faults into nine hosts in three zones, with TLS and a Redis gateway (20 minutes; needs root)
 	$(RUN_COMPILED) kvstore chaos --network namespaces --nodes 9 --zones 3 --round-trip 40ms --secure --redis --duration 20m
 
-chaos-network: $(READY_DEV) ## Run backups, restores, mirrors and scans over thin links between hosts (needs root)
+chaos-network: $(READY_DEV) ### Run backups, restores, mirrors and scans over thin links between hosts (needs root)
 	$(BIN)/python -m pytest tests/network tests/liveness tests/simulation/test_bad_nodes.py -m chaos -s
 
-chaos-storage: $(READY_DEV) ## Kill nodes during log rotation and compaction, cut the power, damage files, and check for data loss (100 minutes)
+chaos-storage: $(READY_DEV) ### Kill nodes during log rotation and compaction, cut the power, damage files, and check for data loss (100 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_storage_rounds.py tests/chaos/test_damage_rounds.py \
 		tests/chaos/test_damage_to_all.py tests/process tests/proof/chaos tests/power -m chaos -s
 
@@ -247,7 +255,7 @@ $(COMPILED_READY): pyproject.toml $(SOURCES) $(VENV)/pyvenv.cfg | $(READY_DEV)
 	ln -s ../../benchmarks ../../docs ../../examples ../../monitoring $(COMPILED)
 	@touch $@
 
-test-compiled: $(COMPILED_READY) ## Compare compiled and interpreted simulations, and run the process tests compiled (10 minutes)
+test-compiled: $(COMPILED_READY) ### Compare compiled and interpreted simulations, and run the process tests compiled (10 minutes)
 	$(BIN)/python -m tools.same_traces --against $(COMPILED_PYTHON)
 	rm -rf $(COMPILED)/tests $(COMPILED)/pyproject.toml
 	cp -r tests pyproject.toml $(COMPILED)
@@ -256,7 +264,7 @@ test-compiled: $(COMPILED_READY) ## Compare compiled and interpreted simulations
 	$(RUN_COMPILED) pytest tests/client/sync/test_interrupts.py
 
 # Without C optimization, which would take most of the time, and in a folder of its own.
-test-wheel: ## Build the wheel quickly, and test it in real hosts, over IPv6 and under interrupts (7 minutes)
+test-wheel: ### Build the wheel quickly, and test it in real hosts, over IPv6 and under interrupts (7 minutes)
 	$(MAKE) --no-print-directory test-wheel-built COMPILED=build/unoptimized OPTIMIZE=no
 
 quick-wheel:
@@ -282,10 +290,10 @@ test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an 
 	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
 		tests/compat/test_rolling_upgrade.py tests/compat/test_shared_backup.py -m chaos -k '$(UPGRADES)'
 
-test-installation: $(READY_DEV) ## Run the README's commands with the wheel, and with an installation from git (2 minutes)
+test-installation: $(READY_DEV) ### Run the README's commands with the wheel, and with an installation from git (2 minutes)
 	$(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos
 
-test-kubernetes: $(READY_DEV) ## Run the Helm chart in Kubernetes while a client writes (15 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
+test-kubernetes: $(READY_DEV) ### Run the Helm chart in Kubernetes while a client writes (15 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
 	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" -a -n "$(RELEASED_IMAGE)" || { echo "name a \
 	context of kubectl, two images of this checkout, and one of commit $(RELEASE): make $@ \
 	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.13.0" >&2; exit 2; }
@@ -298,7 +306,7 @@ bench-%: $(COMPILED_READY) ## Measure the compiled build: bench-etcd, bench-cost
 
 bench-etcd: override BENCH += --build interpreted="$(CURDIR)/$(BIN)/python"
 
-soak: $(COMPILED_READY) ## Check that resource use and latency stay flat over half an hour of load (SECONDS=)
+soak: $(COMPILED_READY) ### Check that resource use and latency stay flat over half an hour of load (SECONDS=)
 	$(RUN_COMPILED) benchmarks soak --seconds $(SECONDS) $(BENCH)
 
 check: $(READY_DEV) ## Check lint, types, import rules, generated code, generated docs and mutants (seconds)
@@ -307,6 +315,7 @@ check: $(READY_DEV) ## Check lint, types, import rules, generated code, generate
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	$(BIN)/python -m tools.check_boundaries
+	$(BIN)/python -m tools.check_test_imports
 	$(BIN)/python tools/generate_proto.py --check
 	$(BIN)/python -m tools.generate_api_docs --check
 	$(BIN)/python -m tools.generate_commands_page --check
@@ -320,7 +329,7 @@ format: $(READY_TEST) ## Format the code
 	$(BIN)/ruff check --fix-only .
 	$(BIN)/ruff format .
 
-proto: $(VENV)/pyvenv.cfg ## Generate kvstore/generated from proto/
+proto: $(VENV)/pyvenv.cfg ### Generate kvstore/generated from proto/
 	$(BIN)/python tools/generate_proto.py
 
 docs: $(READY_TEST) ## Generate the sync client, and the reference of the API, commands, limits, metrics and settings

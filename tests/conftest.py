@@ -23,7 +23,15 @@ from kvstore.local import LocalCluster, plan
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.system import machine
 from tests.compat import released
-from tests.support import cpu_times, nightly_tests, schedule, slow_tests, warm_nodes
+from tests.support import (
+    cpu_times,
+    durations,
+    nightly_tests,
+    schedule,
+    slow_tests,
+    stages,
+    warm_nodes,
+)
 from tests.support.solo_time import SoloLoop
 
 # A shell makes its background jobs ignore SIGINT, and the commands under test would inherit that.
@@ -48,24 +56,22 @@ class Finished:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--record-slow", action="store_true", help="update tests/slow.txt")
-    parser.addoption("--longest-first", action="store_true", help="see tests/long_files.txt")
-    parser.addoption(
-        "--without-large-packages",
-        action="store_true",
-        help="ignore the files that need more than the extra `test`",
-    )
+    parser.addoption("--record-durations", action="store_true", help="update tests/durations.txt")
+    parser.addoption("--longest-first", action="store_true", help="begin with the longest files")
+    parser.addoption("--stage", choices=stages.NAMES, help="ignore the files of other stages")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    is_large = collection_path in slow_tests.NEED_LARGE_PACKAGES
-    return True if is_large and config.getoption("--without-large-packages") else None
+    stage = config.getoption("--stage")
+    if stage is None or not collection_path.match("test_*.py"):
+        return None
+    return None if stages.needs(stage, collection_path) else True
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "nightly: part of `make test-nightly`; see nightly.toml")
-    if config.getoption("--record-slow") and "PYTEST_XDIST_WORKER" not in os.environ:
-        config.pluginmanager.register(slow_tests.Recorder())
+    if config.getoption("--record-durations") and "PYTEST_XDIST_WORKER" not in os.environ:
+        config.pluginmanager.register(durations.Recorder())
     config.pluginmanager.register(schedule)
     cpu_times.register(config)
 

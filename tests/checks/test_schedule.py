@@ -6,10 +6,11 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from tests.support import cpu_times, schedule
+from tests.support import cpu_times, durations, slow_tests, stages
 from tests.support.checkouts import write
 
 ROOT = Path(__file__).parents[2]
@@ -85,5 +86,50 @@ def test_the_cpu_clock_includes_a_process_that_still_runs():
 
 
 def test_the_long_files_exist():
-    files = schedule.LONG_FILES.read_text().split()
-    assert [file for file in files if not (ROOT / file).exists()] == [], "run make long-list"
+    files = durations.long_files()
+    assert files
+    assert [file for file in files if not (ROOT / file).exists()] == [], "run make durations"
+
+
+def test_recording_updates_the_durations_of_the_tests_that_passed(tmp_path, monkeypatch):
+    monkeypatch.setattr(durations, "ROOT", tmp_path)
+    monkeypatch.setattr(durations, "FILE", tmp_path / "durations.txt")
+    write(tmp_path, {"a.py": "faster failed new unselected nodes"})
+    durations.FILE.write_text("a.py::faster 3\na.py::failed 3\na.py::gone 3\na.py::unselected 3\n")
+    recorder = durations.Recorder()
+    for name, seconds in [("faster", 0.1), ("failed", 0.1), ("new[1]", 0.4), ("new[2]", 0.4)]:
+        report = Mock(nodeid=f"a.py::{name}", duration=seconds, keywords=[], when="call")
+        report.passed = name != "failed"
+        recorder.pytest_runtest_logreport(report)
+    report = Mock(nodeid="a.py::nodes", duration=70, keywords=["process"], when="call")
+    recorder.pytest_runtest_logreport(report)
+    recorder.pytest_sessionfinish()
+
+    expected = {"a.py": 70, "a.py::failed": 3, "a.py::new": 0.8, "a.py::unselected": 3}
+    assert durations.read() == expected
+    assert durations.long_files() == {"a.py": pytest.approx(76.8)}
+
+
+@pytest.mark.parametrize(
+    ("text", "needed_by"),
+    [
+        ("def test_a(): pass", ["quick"]),
+        ("@pytest.mark.slow", ["quick", "real-clock"]),
+        ("@pytest.mark.process", ["quick", "real-clock"]),
+        ("pytestmark = pytest.mark.process", ["real-clock"]),
+        ("pytestmark = pytest.mark.process\n@pytest.mark.smoke", ["quick", "real-clock"]),
+    ],
+)
+def test_a_stage_collects_the_files_that_may_have_its_tests(tmp_path, text, needed_by):
+    write(tmp_path, {"test_a.py": text})
+    assert [
+        each for each in stages.NAMES if stages.needs(each, tmp_path / "test_a.py")
+    ] == needed_by
+
+
+def test_a_slow_test_in_a_file_that_no_slow_stage_collects_is_an_error(tmp_path):
+    write(tmp_path, {"test_a.py": "from marks import pytestmark"})
+    item = Mock(path=tmp_path / "test_a.py", nodeid="test_a.py::test_a")
+    item.iter_markers.return_value = [pytest.mark.slow]
+    with pytest.raises(pytest.UsageError, match="CI would never run test_a"):
+        slow_tests.mark_slow([item])

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+import subprocess
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from tests.support import nightly_tests
+from tools import check_test_imports
 
 ROOT = Path(__file__).parents[2]
 
@@ -26,6 +28,39 @@ def test_every_file_with_chaos_tests_has_a_target() -> None:
     marked = [file for file in files if re.search(r"mark\.chaos\b", file.read_text())]
     assert marked
     assert [file for file in marked if named.isdisjoint([file, *file.parents])] == []
+
+
+def make(*targets: str) -> tuple[int, list[str]]:
+    """Returns the exit code of `make`, and the targets that it has listed."""
+    done = subprocess.run(["make", *targets], cwd=ROOT, capture_output=True, text=True, check=False)
+    return done.returncode, re.findall(r"(?m)^make (\S+) ", done.stdout)
+
+
+def test_make_lists_about_twenty_targets_and_the_others_on_request() -> None:
+    everyday, campaigns, every = (make(each)[1] for each in ("help", "chaos-list", "help-all"))
+    assert "test" in everyday
+    assert len(everyday) <= 22
+    assert {"chaos", "chaos-redis"} <= set(campaigns) - set(everyday)
+    assert {*everyday, *campaigns, "durations"} <= set(every)
+
+
+def test_an_unknown_campaign_fails_and_lists_the_others() -> None:
+    code, campaigns = make("chaos-list")
+    assert code == 0
+    assert make("chaos-rediss") == (2, campaigns)
+
+
+@pytest.mark.parametrize(
+    ("line", "is_found"),
+    [
+        ("from tests.replica.test_reads import World", True),
+        ("    from tests.replica import test_reads", True),
+        ("import tests.test_layout", True),
+        ("from tests.support import slow_tests", False),
+    ],
+)
+def test_an_import_from_a_test_file_is_recognized(line: str, is_found: bool) -> None:
+    assert check_test_imports.imports_a_test(f"import os\n{line}\n") is is_found
 
 
 def test_every_nightly_campaign_exists() -> None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvstore import AsyncClient, LocalCluster, Tls
 from kvstore.client.admin.access import UserManager
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.security.access import Role
-from tests.redis.collections.test_on_a_cluster import TIMEOUT_S, pytestmark, secure  # noqa: F401
+from tests.redis.collections.test_on_a_cluster import TIMEOUT_S, secure  # noqa: F401
 from tests.redis.server.conftest import Peer
 from tests.redis.server.test_monitoring import info
+
+pytestmark = pytest.mark.process
 
 CHANNELS = b"redis/{channels}/"
 ROLES = (

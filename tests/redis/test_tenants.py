@@ -19,9 +19,11 @@ from kvstore.redis.notifications import setting
 from kvstore.redis.notifications.channels import EVENTS, SETTING, KeyspaceEvent
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.security.access import Role
-from tests.redis.collections.test_on_a_cluster import TIMEOUT_S, pytestmark, secure  # noqa: F401
+from tests.redis.collections.test_on_a_cluster import TIMEOUT_S, secure  # noqa: F401
 from tests.redis.comparison.grammar import draw_command
 from tests.redis.server.conftest import Peer
+
+pytestmark = pytest.mark.process
 
 LAYOUT = KeyLayout()
 SHARED = (b"redis/{channels}/", b"redis/scripts/")

@@ -12,11 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import durations
 from tests.support.solo_time import unstalled_s
 
 TESTS = Path(__file__).parents[1]
-LONG_FILES = TESTS / "long_files.txt"
-"""The files whose tests with a real clock take longest, in descending order."""
 _FOLDERS_WITHOUT_CLOCK = tuple(
     f"tests/{name}/"
     for name in (
@@ -35,6 +34,10 @@ _FOLDERS_WITHOUT_CLOCK = tuple(
 _MODULES_THAT_WAIT = {"socket", "subprocess", "threading", "time"}
 
 
+def is_in_folder_without_clock(file: Path) -> bool:
+    return any(file.is_relative_to(TESTS.parent / each) for each in _FOLDERS_WITHOUT_CLOCK)
+
+
 def needs_no_clock(item: pytest.Function) -> bool:
     """Whether the test is in a folder of pure or simulated tests, and shows no sign of waiting."""
     return (
@@ -50,8 +53,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
     for item in filter(needs_no_clock, items):
         item.add_marker("no_clock")
     if config.getoption("--longest-first"):
-        ranks = {file: rank for rank, file in enumerate(LONG_FILES.read_text().split())}
-        items.sort(key=lambda item: ranks.get(item.nodeid.partition("::")[0], len(ranks)))
+        seconds = durations.long_files()
+        items.sort(key=lambda item: -seconds.get(durations.file_of(item.nodeid), 0))
 
 
 @pytest.hookimpl(wrapper=True, optionalhook=True)

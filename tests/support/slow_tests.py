@@ -1,22 +1,23 @@
 """Decides which tests are `slow`, and so belong to `make test-slow` instead of `make test`.
 
 A test that starts processes is slow, unless it is marked `smoke`. Any other test is slow if
-`tests/slow.txt` lists its function. `make slow-list` writes that list from a timed run. All tests
-in the files of `NEED_LARGE_PACKAGES` are slow too.
+`tests/durations.txt` lists its function. All tests in the files of `NEED_LARGE_PACKAGES` are slow
+too.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+import re
 from collections.abc import Iterable
+from functools import cache
 from pathlib import Path
 
 import pytest
 
+from tests.support import durations
+
 ROOT = Path(__file__).parents[2]
-LIST = ROOT / "tests/slow.txt"
-FUNCTION_S_MAX = 0.5
-"""A function is listed if its cases take longer together, with their fixtures."""
+_SLOW_MARKER = re.compile(r"\bmark\.(process|slow)\b")
 NEED_LARGE_PACKAGES = frozenset(
     ROOT / "tests" / name
     for name in (
@@ -44,41 +45,29 @@ NEED_LARGE_PACKAGES = frozenset(
 """Files that import packages of the extra `dev`, so `make test` cannot even collect them."""
 
 
-def _function_of(node_id: str) -> str:
-    return node_id.partition("[")[0]
+@cache
+def may_have_slow_tests(file: Path) -> bool:
+    """Returns whether the test file `file` may have a slow test, without importing the file."""
+    if file in NEED_LARGE_PACKAGES or file in _listed_files():
+        return True
+    return _SLOW_MARKER.search(file.read_text()) is not None
 
 
-def _exists(function: str) -> bool:
-    path, *_, name = function.split("::")
-    return (ROOT / path).exists() and name in (ROOT / path).read_text()
+@cache
+def _listed_files() -> frozenset[Path]:
+    return frozenset(ROOT / durations.file_of(name) for name in durations.read())
 
 
 def mark_slow(items: Iterable[pytest.Item]) -> None:
     """Adds the marker `slow` to the slow ones of `items`."""
-    listed = set(LIST.read_text().split())
+    listed = durations.read()
     for item in items:
         marks = {mark.name for mark in item.iter_markers()}
-        takes_long = "process" in marks or _function_of(item.nodeid) in listed
+        takes_long = "process" in marks or durations.function_of(item.nodeid) in listed
         if item.path in NEED_LARGE_PACKAGES or (takes_long and "smoke" not in marks):
             item.add_marker("slow")
-
-
-class Recorder:
-    """A pytest plugin that updates the list. A test that does not run keeps its entry."""
-
-    def __init__(self) -> None:
-        self._seconds: defaultdict[str, float] = defaultdict(float)
-        self._passed: set[str] = set()
-
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        function = _function_of(report.nodeid)
-        if "process" not in report.keywords:
-            self._seconds[function] += report.duration
-        if report.when == "call" and report.passed:
-            self._passed.add(function)
-
-    def pytest_sessionfinish(self) -> None:
-        timed = {name: self._seconds[name] for name in self._passed}
-        kept = [name for name in LIST.read_text().split() if name not in timed and _exists(name)]
-        slow = [name for name, seconds in timed.items() if seconds > FUNCTION_S_MAX]
-        LIST.write_text("".join(f"{name}\n" for name in sorted(kept + slow)))
+        if item.get_closest_marker("slow") and not may_have_slow_tests(item.path):
+            raise pytest.UsageError(
+                f"CI would never run {item.nodeid}: write its marker `pytest.mark.process` or"
+                " `pytest.mark.slow` in its own file"
+            )
