@@ -45,6 +45,8 @@ class ClientBase(Generic[V]):
         """Keys of this type are sent without conversion. None if the client has a prefix."""
         self._codec: Codec[V] | None = None
         """Converts values. None if values are plain bytes."""
+        self._condition_codec: Codec[V] | None = None
+        """With `Codec.of`, encodes `if_value`, which then holds in any spelling of its value."""
         # Without a codec, V is bytes.
         self._value_of: Callable[[bytes | str, bytes], V] = value_of  # type: ignore[assignment]
         self._usage = UsageChecks(core.keys_in_use, b"", is_on=True)
@@ -72,12 +74,14 @@ class ClientBase(Generic[V]):
             raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
         view = copy(self)
         view._codec, view._value_of = codec, codec.value_of
+        view._condition_codec = codec._for_conditions()
         return view
 
     def _for_own_calls(self) -> Any:
         """Returns a view of this client without codec, usage checks and tickets, for locks."""
         view: ClientBase[Any] = copy(self)
         view._codec, view._value_of, view._needs_tickets = None, value_of, False
+        view._condition_codec = None
         switch_off_usage_checks(view)
         return view
 
@@ -122,7 +126,11 @@ class ClientBase(Generic[V]):
 
     def _encode_if_value(self, value: V | str | Unset | None) -> bytes | Unset:
         """Encodes an `if_value` argument. Returns UNSET for None, which is no condition either."""
-        return UNSET if value is None or value is UNSET else self._encode_value("if_value", value)
+        if value is None or value is UNSET:
+            return UNSET
+        if self._condition_codec is None:
+            return self._encode_value("if_value", value)
+        return self._condition_codec.encoded("if_value", cast("V", value))
 
 
 def unset_if_none(revision: int | Unset | None) -> int | Unset:

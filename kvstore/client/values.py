@@ -5,16 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, KeysView, Mapping
 from dataclasses import dataclass
-from functools import cached_property
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar, cast, overload
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, overload
 
 from kvstore.client.interrupts import is_interrupt
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.record import Record, decode_record, record_value
 from kvstore.errors import CorruptionError, InvalidArgument, UndecodableValue
-
-_MASK: Final = b'"**********"'
-"""The JSON that pydantic writes in place of a secret."""
 
 D = TypeVar("D")
 T = TypeVar("T")
@@ -59,29 +56,36 @@ class Codec(Generic[T]):
 
         `kind` is a pydantic model, a dataclass, a TypedDict, or a container such as `list[Order]`.
         Fields may be datetimes, UUIDs, decimals, and other types that pydantic knows. On Python
-        3.11, import TypedDict from typing_extensions. Writing a value that could not be read back
-        raises InvalidArgument, as does a `SecretStr` that pydantic would replace by asterisks.
-        As usual in pydantic, excluded fields are not stored, and an optional float that is infinite
-        or NaN becomes None.
+        3.11, import TypedDict from typing_extensions.
+
+        A value reads back as it was written, or its write raises InvalidArgument and names the
+        field. That refuses a subclass of the declared class, a member of a union that looks like
+        another, a value that a validator would change, and a masked `SecretStr`. As usual in
+        pydantic, excluded and private fields are not stored, and an optional float that is infinite
+        or NaN becomes None. `if_value` also holds for other bytes that decode to the same value.
         """
-        from pydantic import PydanticUserError, TypeAdapter  # noqa: PLC0415 - slow to import
+        from kvstore.client.typed.typed_json import TypedJson  # noqa: PLC0415 - slow to import
 
+        form = TypedJson(kind)
+        return Codec(_CheckingEncoder(form.encode, form.encode_unchecked), form.decode)
+
+    def _for_conditions(self) -> Codec[T] | None:
+        """Returns the codec for `if_value`, which accepts values that would not read back. Returns
+        None unless this codec stems from `Codec.of`."""
+        if isinstance(self.encode, _CheckingEncoder):
+            return Codec(self.encode.unchecked, self.decode)
+        return None
+
+    def _is_spelling_of(self, stored: bytes, expected: bytes) -> bool:
+        """Returns whether `stored` is `expected`, or decodes to a value that encodes so."""
+        if stored == expected:
+            return True
         try:
-            adapter = TypeAdapter(kind)
-        except PydanticUserError as problem:
-            raise InvalidArgument(f"{kind!r} cannot be stored: {problem.message}") from problem
-
-        def decode(data: bytes) -> D:
-            return adapter.validate_json(data, by_name=True)
-
-        def encode(value: D) -> bytes:
-            data = adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
-            stored = decode(data)  # Python does not check the fields of a dataclass or TypedDict
-            if _MASK in data and adapter.dump_python(stored) != adapter.dump_python(value):
-                raise ValueError("pydantic masks its secrets; reveal them in a `field_serializer`")
-            return data
-
-        return Codec(encode, decode)
+            return self.encoded("value", self.decoded(None, stored)) == expected
+        except InvalidArgument as problem:
+            if is_interrupt(problem):
+                raise
+            return False
 
     def encoded(self, name: str, value: T) -> bytes:
         """Returns the bytes to store for `value`. Raises InvalidArgument if encoding fails."""
@@ -114,9 +118,6 @@ class Codec(Generic[T]):
         A watch or scan with that codec continues past a value that another program has stored.
         """
 
-        def encode(value: T | Undecodable) -> bytes | str:
-            return value.data if isinstance(value, Undecodable) else self.encode(value)
-
         def decode(data: bytes) -> T | Undecodable:
             try:
                 return self.decode(data)
@@ -125,7 +126,26 @@ class Codec(Generic[T]):
                     raise
                 return Undecodable(data, problem)
 
+        encode = partial(_encode_leniently, self.encode)
+        if isinstance(self.encode, _CheckingEncoder):
+            unchecked = partial(_encode_leniently, self.encode.unchecked)
+            return Codec(_CheckingEncoder(encode, unchecked), decode)
         return Codec(encode, decode)
+
+
+@dataclass(frozen=True)
+class _CheckingEncoder(Generic[T]):
+    """The encoder of `Codec.of`, which checks that a value reads back as it was written."""
+
+    checked: Callable[[T], bytes | str]
+    unchecked: Callable[[T], bytes | str]
+
+    def __call__(self, value: T) -> bytes | str:
+        return self.checked(value)
+
+
+def _encode_leniently(encode: Callable[[Any], bytes | str], value: object) -> bytes | str:
+    return value.data if isinstance(value, Undecodable) else encode(value)
 
 
 def _as_json(value: object) -> str:

@@ -38,6 +38,12 @@ class TransactionWrites(Generic[V]):
     def _add(self, operation: Write[Any]) -> None:
         self._state.add(self._client._prefix, operation)
 
+    def _add_typed(self, operation: Put | Delete) -> None:
+        """Adds an operation whose `if_value`, if any, the client's codec has encoded."""
+        client = self._client
+        codec = None if operation.if_value is None else client._condition_codec
+        self._state.add(client._prefix, operation, codec)
+
     def put(
         self,
         key: bytes | str,
@@ -52,7 +58,7 @@ class TransactionWrites(Generic[V]):
         """Stores `value` under `key`. The options work as in `AsyncClient.put`."""
         self._usage.write("put", key, if_revision, if_value, self._state)
         client = self._client
-        self._add(
+        self._add_typed(
             Put(
                 key,
                 client._encode_value("value", value),
@@ -74,7 +80,7 @@ class TransactionWrites(Generic[V]):
         """Deletes `key`, if it exists."""
         self._usage.write("delete", key, if_revision, if_value, self._state)
         expected = self._client._encode_if_value(if_value)
-        self._add(Delete(key, if_revision=unset_if_none(if_revision), if_value=expected))
+        self._add_typed(Delete(key, if_revision=unset_if_none(if_revision), if_value=expected))
 
     def increment(
         self,

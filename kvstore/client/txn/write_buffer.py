@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from typing import Any, NamedTuple
+
+from kvstore.client.values import Codec
 from kvstore.codec.change import (
     Action,
     ChangeStatus,
@@ -15,6 +19,15 @@ from kvstore.codec.limits import Limits
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import change_of
 from kvstore.operations.operation import encode_mutation, rejection_error
+
+
+class _TypedCondition(NamedTuple):
+    """An `if_value` that holds for any bytes which `codec` decodes to the same value."""
+
+    codec: Codec[Any]
+    limits: Limits
+    position: int
+    """The index of the write in `WriteBuffer.operations`."""
 
 
 class WriteBuffer:
@@ -36,6 +49,8 @@ class WriteBuffer:
         `operations` contains deletes only for the keys in `by_key`; the commit must look up the
         other keys and pass them to `delete`.
         """
+        self.typed_conditions: dict[bytes, dict[int, _TypedCondition]] = {}
+        """The conditions for `respell_conditions`, by key and by index in `by_key`."""
 
     def __bool__(self) -> bool:
         return bool(self.operations or self.deleted_ranges)
@@ -49,6 +64,27 @@ class WriteBuffer:
         if key not in self.by_key and self._is_in_deleted_range(key):
             self.delete(key, limits)
         self._append(kind, key, argument)
+
+    def note_typed_condition(self, codec: Codec[Any], limits: Limits) -> None:
+        """Records that `codec` has encoded the `if_value` of the last write."""
+        _kind, key, _argument = self.operations[-1]
+        conditions = self.typed_conditions.setdefault(key, {})
+        position = len(self.operations) - 1
+        conditions[len(self.by_key[key]) - 1] = _TypedCondition(codec, limits, position)
+
+    def respell_conditions(self, key: bytes, record: Record | None) -> None:
+        """Replaces each typed `if_value` of `key` with the bytes that its write will meet, if those
+        spell the same value. `record` is the stored record."""
+        conditions, changes = self.typed_conditions[key], self.by_key[key]
+        value = None if record is None else record.value
+        for index, change in enumerate(changes):
+            if index in conditions and value is not None:
+                codec, limits, position = conditions[index]
+                if codec._is_spelling_of(value, change.if_value or b""):
+                    changes[index] = replace(change, if_value=value)
+                    kind, argument = encode_mutation(key, changes[index], limits)
+                    self.operations[position] = kind, key, argument
+            value = apply_change(changes[index], value)[1]
 
     def delete(self, key: bytes, limits: Limits) -> None:
         """Adds a delete for `key`, which was found in a range that the transaction deletes."""

@@ -1,0 +1,113 @@
+"""What a type needs beyond pydantic's own round trip, as its schema shows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, fields, is_dataclass
+from functools import lru_cache
+from typing import Any
+
+Schema = Mapping[str, Any]
+"""A node of pydantic's core schema."""
+
+
+@dataclass(slots=True)
+class Shape:
+    """The features of a type, and of all types within it, that storing has to respect."""
+
+    has_sets: bool = False
+    has_fields_without_init: bool = False
+    """Whether a field has `init=False` and a default. Pydantic writes it, but never reads it."""
+    unstored: set[tuple[type, str]] = field(default_factory=set)
+    """The fields with `init=False` and no default, which pydantic does not write either."""
+    has_ambiguous_alias: bool = False
+    """Whether the alias of a field is the name of another field of the same class."""
+    pure_aliases: set[str] = field(default_factory=set)
+    """The aliases in such classes that are the name of no field."""
+    excluded: dict[type, set[str]] = field(default_factory=dict)
+    """The excluded fields of each class. Those of all TypedDicts are under `dict`."""
+
+
+def shape_of(schema: Schema) -> Shape:
+    """Returns the shape of the type that has the core schema `schema`."""
+    shape = Shape()
+    for node, owner in _nodes(schema, dict):
+        match node.get("type"):
+            case "set" | "frozenset":
+                shape.has_sets = True
+            case "typed-dict":
+                _add_fields(shape, dict, node["fields"])
+            case "model-fields":
+                _add_fields(shape, owner, node["fields"])
+            case "dataclass-args":
+                _add_fields(shape, owner, {each["name"]: each for each in node["fields"]})
+                _add_fields_without_init(shape, owner, node["fields"])
+    return shape
+
+
+def _nodes(part: object, owner: type) -> Iterator[tuple[Schema, type]]:
+    """Yields all nodes within `part`, each with the innermost class around it."""
+    if isinstance(part, list | tuple):
+        for each in part:
+            yield from _nodes(each, owner)
+    elif isinstance(part, dict):
+        is_node = isinstance(part.get("type"), str)
+        if is_node:
+            yield part, owner
+        if is_node and part["type"] in ("model", "dataclass"):
+            owner = part["cls"]
+        for name, each in part.items():
+            is_users_data = is_node and name in ("default", "metadata")
+            if not is_users_data:
+                yield from _nodes(each, owner)
+
+
+def _add_fields(shape: Shape, owner: type, schemas: Mapping[str, Schema]) -> None:
+    aliases: set[str] = set()
+    for name, schema in schemas.items():
+        aliases |= _aliases(schema.get("validation_alias")) - {name}
+        if schema.get("serialization_exclude") or schema.get("serialization_exclude_if"):
+            shape.excluded.setdefault(class_without_parameters(owner), set()).add(name)
+    if not aliases.isdisjoint(schemas):
+        shape.has_ambiguous_alias = True
+        shape.pure_aliases |= aliases - schemas.keys()
+
+
+def _add_fields_without_init(shape: Shape, owner: type, schemas: list[Schema]) -> None:
+    stored = {each["name"] for each in schemas}
+    for name in [each.name for each in fields(owner) if not each.init]:
+        if name in stored:
+            shape.has_fields_without_init = True
+        else:
+            shape.unstored.add((owner, name))
+
+
+def _aliases(alias: object) -> set[str]:
+    """Returns the keys under which an alias, a path or a list of paths looks for a field."""
+    match alias:
+        case str(key) | [str(key), *_]:
+            return {key}
+        case list(paths):
+            return {path[0] for path in paths}
+    return set()
+
+
+def class_without_parameters(kind: type) -> type:
+    """Returns `Box` for the generic pydantic model `Box[int]`, and any other class unchanged."""
+    origin: type | None = getattr(kind, "__pydantic_generic_metadata__", {}).get("origin")
+    return origin or kind
+
+
+def field_names(value: object) -> tuple[str, ...] | None:
+    """Returns the fields of a dataclass or a pydantic model, or None for any other value."""
+    kind: Any = type(value)
+    return _field_names_of_class(kind)
+
+
+@lru_cache(maxsize=1024)
+def _field_names_of_class(kind: Any) -> tuple[str, ...] | None:
+    if is_dataclass(kind):
+        return tuple(each.name for each in fields(kind))
+    if hasattr(kind, "__pydantic_fields__"):
+        return tuple(kind.__pydantic_fields__)
+    return None

@@ -1,0 +1,156 @@
+"""Converts the values of one type to JSON and back, with pydantic."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Mapping, Set
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from typing import Any, Final, Generic, TypeVar, get_type_hints
+
+from pydantic import PydanticUserError, RootModel, TypeAdapter, ValidationError
+from pydantic_core import PydanticSerializationError, from_json, to_json
+
+from kvstore.client.typed.differences import Comparison
+from kvstore.client.typed.shape import Shape, field_names, shape_of
+from kvstore.errors import InvalidArgument
+
+_MASK: Final = b'"**********"'
+"""The JSON that pydantic writes in place of a secret."""
+
+T = TypeVar("T")
+
+
+class TypedJson(Generic[T]):
+    """The JSON form of one type. Fields are stored under their names, and sets are sorted."""
+
+    def __init__(self, kind: type[T]) -> None:
+        """Raises InvalidArgument if pydantic does not know `kind`."""
+        try:
+            self._adapter = TypeAdapter(kind)
+        except PydanticUserError as problem:
+            raise InvalidArgument(f"{kind!r} cannot be stored: {problem.message}") from problem
+        self._known_shape: Shape | None = None
+        self._field_forms: dict[tuple[type, str], TypedJson[Any]] = {}
+        """The forms of the fields with `init=False`, by class and name."""
+
+    @property
+    def _shape(self) -> Shape:
+        if self._known_shape is None:
+            self._adapter.rebuild()  # the type may refer to a class that was defined later
+            self._known_shape = shape_of(self._adapter.core_schema)
+        return self._known_shape
+
+    def encode(self, value: T) -> bytes:
+        """Returns the JSON of `value`. Raises ValueError unless that reads back as `value`."""
+        data = self.encode_unchecked(value)
+        difference = Comparison(self._shape).difference(value, self.decode(data))
+        if difference is not None:
+            raise ValueError(str(difference))
+        return data
+
+    def encode_unchecked(self, value: T) -> bytes:
+        """Returns the JSON of `value`, even if that reads back as another value."""
+        data = self._dump(value)
+        if _MASK in data:
+            read = self.decode(data)
+            if self._adapter.dump_python(read) != self._adapter.dump_python(value):
+                raise ValueError("pydantic masks its secrets; reveal them in a `field_serializer`")
+        return data
+
+    def decode(self, data: bytes) -> T:
+        """Returns the value that `data` encodes. Raises pydantic's ValidationError."""
+        value = self._validate(data)
+        if self._shape.has_fields_without_init and not self._is_encoded_by(value, data):
+            self._restore_fields(value, from_json(data))
+        return value
+
+    def _dump(self, value: T) -> bytes:
+        data = self._adapter.dump_json(value, by_alias=False, round_trip=True, warnings="error")
+        return _with_sorted_sets(value, data) if self._shape.has_sets else data
+
+    def _is_encoded_by(self, value: T, data: bytes) -> bool:
+        if self._shape.has_sets:
+            data = _with_sorted_sets(value, data)
+        try:
+            return self._dump(value) == data
+        except PydanticSerializationError:  # a default does not have the type of its field
+            return False
+
+    def _validate(self, data: bytes) -> T:
+        """Accepts aliases too, because other programs store them."""
+        if self._shape.has_ambiguous_alias and not self._may_use_aliases(data):
+            with suppress(ValidationError):
+                return self._adapter.validate_json(data, by_alias=False, by_name=True)
+        return self._adapter.validate_json(data, by_name=True)
+
+    def _may_use_aliases(self, data: bytes) -> bool:
+        """Returns whether `data` evidently has aliases, or reads correctly if they count."""
+        if any(to_json(each) + b":" in data for each in self._shape.pure_aliases):
+            return True
+        try:
+            return self._is_encoded_by(self._adapter.validate_json(data, by_name=True), data)
+        except ValidationError:
+            return False
+
+    def _restore_fields(self, value: object, parsed: Any) -> None:
+        """Gives all fields with `init=False` their stored values, which pydantic ignores."""
+        if is_dataclass(value) and isinstance(parsed, dict):
+            for each in fields(value):
+                if not each.init and each.name in parsed:
+                    self._restore_field(value, each.name, to_json(parsed[each.name]))
+        if not isinstance(value, Set):  # whose members are no longer in the stored order
+            for part, its_json in _parts(value, parsed):
+                self._restore_fields(part, its_json)
+
+    def _restore_field(self, owner: object, name: str, data: bytes) -> None:
+        """Leaves the field alone if `data` cannot be read. `encode` refuses such a value."""
+        kind = type(owner)
+        with suppress(NameError, InvalidArgument, ValidationError):
+            if (kind, name) not in self._field_forms:
+                hint = get_type_hints(kind, include_extras=True)[name]
+                self._field_forms[kind, name] = TypedJson(hint)
+            form = self._field_forms[kind, name]
+            if not hasattr(owner, name) or not form._is_encoded_by(getattr(owner, name), data):
+                object.__setattr__(owner, name, form.decode(data))
+
+
+def _parts(value: object, parsed: Any) -> Iterator[tuple[object, Any]]:
+    """Yields the fields or elements of `value`, each with its part of the `parsed` JSON.
+
+    Yields nothing where a serializer has given the JSON another structure.
+    """
+    if isinstance(value, RootModel):
+        yield value.root, parsed
+    elif isinstance(parsed, list):
+        if isinstance(value, list | tuple | deque | Set) and len(value) == len(parsed):
+            yield from zip(value, parsed, strict=True)
+    elif isinstance(parsed, dict):
+        if isinstance(value, Mapping):
+            yield from _parts_of_mapping(value, parsed)
+        for name in field_names(value) or ():
+            if name in parsed:
+                yield getattr(value, name, None), parsed[name]
+
+
+def _parts_of_mapping(value: Mapping[Any, Any], parsed: Any) -> Iterator[tuple[object, Any]]:
+    if all(isinstance(key, str) for key in value):  # a TypedDict changes their order
+        yield from ((part, parsed[key]) for key, part in value.items() if key in parsed)
+    elif len(value) == len(parsed):
+        yield from zip(value.values(), parsed.values(), strict=True)
+
+
+def _with_sorted_sets(value: object, data: bytes) -> bytes:
+    parsed = from_json(data)
+    _sort_sets(value, parsed)
+    return to_json(parsed)
+
+
+def _sort_sets(value: object, parsed: Any) -> None:
+    """Sorts the arrays of `parsed` that stand for the sets in `value`."""
+    for part, its_json in _parts(value, parsed):
+        if isinstance(its_json, list | dict):
+            _sort_sets(part, its_json)
+    if isinstance(value, Set) and isinstance(parsed, list):
+        has_only_numbers = all(isinstance(each, int | float) for each in parsed)
+        parsed.sort(key=None if has_only_numbers else to_json)
