@@ -101,10 +101,12 @@ async def _lock_and_run(args: Namespace, client: AsyncClient) -> int:
         if args.no_wait:
             return ExitCode.CONDITION
         term = await client._candidate(args.name, me, args.ttl).next_term()
+    was_signalled = True
     try:
         code = await _run_command(args, term)
+        was_signalled = code > 128
     finally:
-        await term._end()
+        await term._end(is_patient=not was_signalled)
     return ExitCode.UNKNOWN if term._lock._has_released_late else code
 
 

@@ -40,6 +40,7 @@ class Term:
         self.lost = _LostEvent(lock)
         self._lock = lock
         self._pid = os.getpid()
+        self._is_patient = False
         self._is_resigned: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._watcher = asyncio.create_task(self._end_when_lost())
 
@@ -53,10 +54,15 @@ class Term:
                 await self._lock._wait_for_possible_loss(self._is_resigned)
         finally:
             self.lost.set()
-            await self._lock._release()  # even a lost lock, which a late renewal may have kept
+            # Even a lost lock is released, because a late renewal may have kept it.
+            await self._lock._release(is_patient=self._is_patient)
 
-    async def _end(self) -> None:
-        """Ends the term. The lock is released even if the caller is cancelled."""
+    async def _end(self, *, is_patient: bool = False) -> None:
+        """Ends the term. The lock is released even if the caller is cancelled.
+
+        With `is_patient`, waits for the release through a failover.
+        """
+        self._is_patient = is_patient
         self.lost.set()
         if not self._is_resigned.done():
             self._is_resigned.set_result(None)

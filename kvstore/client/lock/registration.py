@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Generic, Self
 
 from kvstore.client.dispatch.levels import fresh_limits
-from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
+from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_release
 from kvstore.client.rights import fetch_rights
 from kvstore.client.transport.fork import register_fork_handler
 from kvstore.client.usage import HeldKey
@@ -143,7 +143,7 @@ class Registration(Generic[V]):
             renewer.cancel()
         self._client._core.shared(Renewals).endings.pop(self._end, None)
         self._client._core.keys_in_use.let_go(self._client._prefix + self.key, self._held)
-        await run_shielded(self._client._core, self._delete)
+        await run_release(self._client._core, f"the registration of {self.key!r}", self._delete)
 
     async def _delete(self) -> None:
         await self._entering.close()

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.interrupts import is_interrupt
 from kvstore.errors import InvalidArgument, KVStoreError
 from kvstore.operations.arguments import Ttl, checked_ttl_ms
 
@@ -17,7 +18,7 @@ log: Final = logging.getLogger("kvstore.client")
 _TTL_MS_MIN: Final = 100
 """The shortest TTL. A third of it must leave time for a few calls to renew the key."""
 _RELEASE_S_MAX: Final = 2.0
-"""How long to try deleting a key. If that fails, the key expires with its TTL."""
+"""How long a caller that is in a hurry waits for a release, as after Ctrl-C."""
 
 
 class Renewals:
@@ -46,35 +47,36 @@ def checked_renewed_ttl_s(ttl: Ttl, what: str) -> float:
     return ttl_ms / 1000
 
 
-async def run_shielded(core: ClientCore, cleanup: Callable[[], Awaitable[object]]) -> None:
-    """Runs `cleanup` to its end, even if this task is cancelled meanwhile, and ignores its failure.
+def is_interrupted() -> bool:
+    """Returns whether the caller is cleaning up after Ctrl-C, a cancellation or a time limit."""
+    problem = sys.exception()
+    return problem is not None and is_interrupt(problem)
 
-    The cancellation is raised afterwards. A second cancellation ends the wait at once.
+
+async def run_release(
+    core: ClientCore, what: str, release: Callable[[], Awaitable[object]], wait_s: float = 0.0
+) -> None:
+    """Runs `release`, which gives up `what`, and logs a warning if that fails.
+
+    Waits for `wait_s`, and at least for _RELEASE_S_MAX. A cancellation cuts the wait down to the
+    latter, and a second one ends it. The release goes on until it times out or the client closes.
     """
-    task = asyncio.get_running_loop().create_task(_run_best_effort(core, cleanup))
+    loop = asyncio.get_running_loop()
+    shortest_until_s = loop.time() + _RELEASE_S_MAX
+    task = loop.create_task(_release_or_warn(what, release))
+    core.cleanups.add(task)
+    task.add_done_callback(core.cleanups.discard)
     try:
-        await asyncio.shield(task)
+        await asyncio.wait((task,), timeout=max(wait_s, _RELEASE_S_MAX))
     except asyncio.CancelledError:
-        if not task.done():
-            await asyncio.wait((task,))
+        await asyncio.wait((task,), timeout=shortest_until_s - loop.time())
         raise
+    if task.done():
+        task.result()
 
 
-async def _run_best_effort(core: ClientCore, cleanup: Callable[[], Awaitable[object]]) -> None:
-    """Runs `cleanup` for _RELEASE_S_MAX plus a few of the nodes' delays, and ignores its failure.
-
-    A release that gave up on a busy node would hold up all waiters for a TTL.
-    """
-    loop, timeout = asyncio.get_running_loop(), asyncio.timeout(None)
-
-    def end_soon() -> None:
-        dispatcher = None if core.shared(Renewals).is_closed else core.dispatcher
-        timeout.reschedule(loop.time() + (dispatcher.cluster.timer_s(0.0) if dispatcher else 0.0))
-
-    timer = loop.call_later(_RELEASE_S_MAX, end_soon)
+async def _release_or_warn(what: str, release: Callable[[], Awaitable[object]]) -> None:
     try:
-        with suppress(KVStoreError, TimeoutError):
-            async with timeout:
-                await cleanup()
-    finally:
-        timer.cancel()
+        await release()
+    except KVStoreError as problem:
+        log.warning("%s was not released, and may stay until its TTL ends: %s", what, problem)

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from kvstore.client.lock.lock import Lock
+from kvstore.client.lock.renewals import is_interrupted
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.client.usage import current_caller
 from kvstore.errors import KVStoreError
@@ -44,7 +45,7 @@ class ThreadedLock:
         return self
 
     def __exit__(self, *_error: object) -> None:
-        self._release_if_interrupted(self._lock._release())
+        self._release_if_interrupted(self._lock._release(is_patient=not is_interrupted()))
 
     def acquire(self, *, blocking: bool = True) -> bool:
         """Waits until the lock is acquired, and returns True. Raises LockTimeout at the timeout.
@@ -60,7 +61,8 @@ class ThreadedLock:
         An `acquire` of this object that is still waiting leaves the queue, and raises LockTimeout.
         """
         if not self._lock._has_refused_caller():
-            self._release_if_interrupted(self._lock._release_or_end_wait())
+            job = self._lock._release_or_end_wait(is_patient=not is_interrupted())
+            self._release_if_interrupted(job)
 
     def watch_holder(self) -> Generator[bytes | None, None, None]:
         """Yields who holds the lock now, as `holder` returns it, and then each change of that."""

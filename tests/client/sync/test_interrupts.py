@@ -314,3 +314,21 @@ def test_a_call_of_a_signal_handler_leaves_the_interrupted_call_its_sockets(kv):
         kv.put("{t}c", "1")
         assert kv.get("{t}c") == b"1"
         assert not sockets._connections
+
+
+@pytest.mark.parametrize(("error", "waits"), [(ValueError, True), (KeyboardInterrupt, False)])
+def test_ctrl_c_does_not_wait_for_a_slow_release(
+    kv: Client, monkeypatch: pytest.MonkeyPatch, error: type[BaseException], waits: bool
+) -> None:
+    monkeypatch.setattr("kvstore.client.lock.renewals._RELEASE_S_MAX", 0.0)
+    lock, has_left, ends = kv.lock("nightly", ttl=3600), threading.Event(), []
+
+    async def release_slowly(*_arguments: object, **_options: object) -> None:
+        await asyncio.to_thread(has_left.wait, 0.1 if waits else 60)
+        ends.append(has_left.is_set())
+
+    monkeypatch.setattr(lock._lock, "_hand_over", release_slowly)
+    with pytest.raises(error), lock:
+        raise error
+    assert ends == [False] * waits
+    has_left.set()
