@@ -196,7 +196,7 @@ def _carry_out(
             "keys were written again later, so nothing was changed. To leave those keys as they"
             f" are, add --skip-changed{later}"
         )
-    done = plan
+    done, knew_later_writes = plan, job.knows_later_writes
     if _will_write(args, plan):
         if not (args.yes or _is_confirmed()):
             print_message("nothing was changed")
@@ -208,6 +208,11 @@ def _carry_out(
         if skipped:
             print_message(
                 f"warning: skipping {_listed(skipped)} may undo only a part of a transaction"
+            )
+        if knew_later_writes and _may_revive_keys(job, done):
+            print_message(
+                "warning: the cluster did not show all writes since the plan, so a key that was put"
+                " and deleted again in that time has come back"
             )
         options.show(
             counts,
@@ -282,11 +287,16 @@ def _print_plan(args: Namespace, job: Undo, plan: Plan) -> None:
             "warning: in batches, readers will see a half-undone state, and the application may"
             f" build on it. If this run is interrupted, {_how_to_repeat(args, job)}"
         )
-    if not job.knows_later_writes and any(not step.revision for step in plan[Effect.RESTORE]):
+    if _may_revive_keys(job, plan):
         print_message(
             "warning: the backup has missed some later writes, so a key that was put and deleted"
             " again in that time will come back"
         )
+
+
+def _may_revive_keys(job: Undo, plan: Plan) -> bool:
+    """Returns whether `plan` restores an absent key whose later writes are unknown."""
+    return not job.knows_later_writes and any(not step.revision for step in plan[Effect.RESTORE])
 
 
 def _print_latest_changes(args: Namespace, past: Past, keys: Selection) -> None:
