@@ -169,6 +169,28 @@ def test_an_older_base_stands_in_for_a_damaged_one_and_is_not_deleted(archive):
     assert archive.state_at(None) == {b"b": b"2"}
 
 
+@pytest.mark.parametrize("damage", [zero_the_end, Path.unlink])
+def test_an_older_base_stays_if_a_newer_one_has_lost_the_increment_that_completes_it(
+    archive, damage
+):
+    archive.add_base({b"a": b"1"})
+    archive.add_increment({b"a": b"2"})
+    archive.add_base({b"a": b"2"})
+    damage(max((archive.folder / "increments").rglob("*.*")))
+    archive.add_increment({b"a": b"3"})
+    assert archive.delete_old_files(now_s=100, keep_s=10) == 0
+    assert archive.state_at(3) == {b"a": b"2"}
+
+
+def test_a_base_stays_if_no_mark_confirms_its_age(archive):
+    archive.add_base({b"a": b"1"})
+    archive.add_base({b"a": b"1"})
+    for _ in range(20):
+        newest = archive.add_increment({})
+    newest.write_bytes(b"damaged")
+    assert archive.delete_old_files(now_s=100, keep_s=10, is_clock_right=False) == 0
+
+
 def test_files_go_only_when_no_time_within_keep_needs_them(archive):
     first = archive.add_base({b"a": b"1"})
     archive.add_increment({b"a": b"2"})

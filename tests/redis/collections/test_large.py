@@ -481,6 +481,37 @@ async def test_a_sweep_stops_at_whichever_moment_a_mirror_starts(redis: Commands
         assert contents(redis) == without_root
 
 
+async def test_a_rename_just_before_a_sweep_renews_an_entry_keeps_its_pages(
+    redis: Commands,
+) -> None:
+    await redis("RPUSH a", *ELEMENTS[:1500])
+    await redis("RENAME a b")
+    redis.client.recover()
+    for turns in range(25):
+        recovered = dict(redis.client.records)
+        await redis("RENAME b c")
+        renamed = contents(redis)
+        redis.client.records = recovered
+        await sweep_around(redis, turns, lambda: put_back(redis, renamed))  # noqa: B023
+        await sweep(redis)
+        assert contents(redis) == renamed
+        await redis("RENAME c b")
+        redis.client.recover()
+
+
+@pytest.mark.usefixtures("small_steps", "written_ahead")
+async def test_a_sweep_stops_at_whichever_moment_a_garbage_list_gets_a_lease(
+    redis: Commands,
+) -> None:
+    await redis("RPUSH l", *ELEMENTS[:1500])
+    await uncommitted(redis, "LPUSH l", *ELEMENTS)
+    leased = contents(redis)
+    for turns in range(25):
+        put_back(redis, {key: each for key, each in leased.items() if layout.LEASES not in key})
+        await sweep_around(redis, turns, lambda: put_back(redis, leased))
+        assert contents(redis) == leased
+
+
 async def test_cached_pages_do_not_outlast_a_restore() -> None:
     redis = Commands()
     await redis("RPUSH l", *ELEMENTS)
