@@ -10,7 +10,6 @@ import shutil
 import socket
 import ssl
 import subprocess
-import sys
 import zlib
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -24,6 +23,7 @@ import pytest
 
 from kvstore.local.plan import HOST, free_ports
 from tests.support.waiting import block_until
+from tests.support.warm_commands import start_command
 
 ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 120
@@ -169,12 +169,12 @@ def run_gateway(endpoints: str, *flags: str, port: int | None = None) -> Iterato
     """Runs a gateway, and checks at the end that it has logged no error."""
     free = [each for each in free_ports(HOST, 2) if each != port]
     port, metrics_port = port or free[1], free[0]
-    command = [sys.executable, "-m", "kvstore", "http", f"--endpoints={endpoints}", "--timeout=60"]
+    command = ["http", f"--endpoints={endpoints}", "--timeout=60"]
     command += [f"--listen={HOST}:{port}", f"--metrics-listen={HOST}:{metrics_port}", *flags]
     with (
         TemporaryDirectory() as folder,
         (log := Path(folder, "log")).open("wb") as file,
-        subprocess.Popen(command, stderr=file) as process,
+        start_command(*command, stderr=file) as process,
     ):
         try:
             block_until(lambda: "the gateway serves" in log.read_text() or process.poll())

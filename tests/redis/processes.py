@@ -6,7 +6,6 @@ import json
 import socket
 import ssl
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,6 +14,7 @@ from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
 from kvstore.local.plan import HOST
+from tests.support.warm_commands import start_command
 
 
 class InlineConnection:
@@ -45,8 +45,8 @@ def connected(port: int, ca: Path | None = None, host: str = HOST) -> Iterator[I
 
 @contextmanager
 def started(*flags: str) -> Iterator[subprocess.Popen[str]]:
-    command = [sys.executable, "-m", "kvstore", "redis", "--log-json", "--timeout=60", *flags]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+    words = ["redis", "--log-json", "--timeout=60", *flags]
+    with start_command(*words, stderr=subprocess.PIPE, text=True) as process:
         try:
             yield process
         finally:

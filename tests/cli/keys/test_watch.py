@@ -7,15 +7,14 @@ import os
 import shlex
 import signal
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 
 import pytest
 
 from tests.client.background import BackgroundCluster
 from tests.conftest import Command, error_line
+from tests.support.warm_commands import start_command
 
-KVSTORE = (sys.executable, "-m", "kvstore")
 Watch = Callable[..., "subprocess.Popen[str]"]
 
 
@@ -25,9 +24,8 @@ def watch(kvstore: Command) -> Iterator[Watch]:
     started: list[subprocess.Popen[str]] = []
 
     def start(*arguments: str) -> subprocess.Popen[str]:
-        line = (*KVSTORE, "watch", *arguments)
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-        started.append(subprocess.Popen(line, text=True, env=os.environ, **pipes))
+        started.append(start_command("watch", *arguments, text=True, **pipes))
         return started[-1]
 
     yield start

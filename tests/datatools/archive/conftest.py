@@ -26,6 +26,7 @@ from kvstore.datatools.archive.store import Store
 from kvstore.datatools.archive.timeline import Period, Timeline
 from tests.conftest import Command
 from tests.support.waiting import block_until
+from tests.support.warm_commands import start_command
 
 TIMEOUT_S = 120
 
@@ -79,7 +80,11 @@ def backing_up(
 ) -> Iterator[subprocess.Popen]:
     """Runs `kvstore backup --continuous`, from the moment at which it can restore the present."""
     words = ["backup", "--continuous", str(location), "--interval=100ms", *flags]
-    with subprocess.Popen([python, "-P", "-m", "kvstore", *words], stderr=stderr) as process:
+    if python == sys.executable:
+        process = start_command(*words, stderr=stderr)
+    else:
+        process = subprocess.Popen([python, "-P", "-m", "kvstore", *words], stderr=stderr)
+    with process:
         try:
             began_ms = now_ms()
             block_until(lambda: process.poll() is not None or end_ms(location) > began_ms)

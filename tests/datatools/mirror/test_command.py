@@ -21,6 +21,7 @@ from kvstore import AsyncClient, Client, KVStoreError, LocalCluster
 from kvstore.client.admin.read_only import set_read_only
 from tests.cli.from_redis.servers import Server
 from tests.conftest import Command, error_line
+from tests.support.warm_commands import start_command
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -28,8 +29,8 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 @contextmanager
 def mirroring(*arguments: str) -> Iterator[subprocess.Popen[str]]:
     """Runs a mirror, and kills it at the end. Yields once it has caught up."""
-    line = (sys.executable, "-m", "kvstore", "mirror", "--output", "json", *arguments)
-    with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as process:
+    words = ("mirror", "--output", "json", *arguments)
+    with start_command(*words, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert any(json.loads(each)["lag_s"] is not None for each in process.stdout)
             yield process
