@@ -233,6 +233,7 @@ class Recorder:
     def _probe_store(self) -> None:
         """Refuses a store in which only the first process could write. Blocks."""
         self._store.probe_listing()
+        self._store.probe_conditions()
         self._claim.save(self._tail.head)  # so that `_keep_head` begins with replacing it
 
     # --- the five tasks
@@ -279,7 +280,9 @@ class Recorder:
         # Without the probe, a store that refuses deletes would go unnoticed until `--keep` is over.
         await self._retry(_RETENTION, tidy_and_probe, _BASE_RETRY_S_MAX)
         while True:
-            await asyncio.sleep(self._schedule.tidy_every_s)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._schedule.tidy_every_s):
+                    await self._wait_for_loss_of_base()
             await self._retry(_RETENTION, self._tidy_once, _BASE_RETRY_S_MAX)
 
     # --- their steps
@@ -423,6 +426,17 @@ class Recorder:
         size = await asyncio.to_thread(writer.record, access, self._now_ms())
         self._written_bytes += size
         return True
+
+    async def _wait_for_loss_of_base(self) -> None:
+        """Returns once the newest base has been deleted, so that no metric hides that for long."""
+        while True:
+            await asyncio.sleep(BEAT_S)
+            base = self._tail.base
+            if base is None or not self._tail.is_restorable:
+                continue
+            with suppress(KVStoreError, OSError):  # the other tasks report a failing store
+                if not await asyncio.to_thread(self._store.has, base.name):
+                    return
 
     async def _tidy_once(self) -> None:
         """Deletes old files, and asks for a new base if the newest mark lacks a file."""

@@ -60,6 +60,7 @@ _UNSUPPORTED_STATUSES: Final = (
 _UNSUPPORTED_CODES: Final = ("NotImplemented", "InvalidArgument", "InvalidRequest")
 _PROBE_FOLDER: Final = "probe"
 _PROBES: Final = tuple(f"{_PROBE_FOLDER}/{number}" for number in (3, 0, 4, 1, 2))
+_WRONG_TAG: Final = '"00000000000000000000000000000000"'
 _KEY: Final = re.compile("<Key>([^<]*)</Key>")
 _SIZE: Final = re.compile(r"<Size>(\d+)</Size>")
 _SETUP_HINT: Final = (
@@ -108,6 +109,15 @@ class S3Store(Store):
                 self._client.put_object(Body=b"probe", **self._object(name))
         list(self.pages(_PROBE_FOLDER, after=sorted(_PROBES)[1]))
         list(self.pages(_PROBE_FOLDER))
+
+    def probe_conditions(self) -> None:
+        """Sends conditions that do not hold, because a service may ignore unknown headers."""
+        for condition in ({"IfNoneMatch": "*"}, {"IfMatch": _WRONG_TAG}):
+            if self._put_if(_PROBES[0], b"probe", **condition):
+                raise ConfigurationError(
+                    f"{self.root}: the service ignores the condition of a write: a continuous"
+                    " backup needs a service with conditional writes"
+                )
 
     def probe_deleting(self) -> None:
         """Deletes the objects of `probe_listing`. That needs the right even if they are absent."""

@@ -93,6 +93,9 @@ class Store(ABC):
     def probe_listing(self) -> None:  # noqa: B027 - a directory needs no probe
         """Raises ConfigurationError if the listings of a new store are unfit for an archive."""
 
+    def probe_conditions(self) -> None:  # noqa: B027
+        """Raises ConfigurationError if the store ignores conditions. Follows `probe_listing`."""
+
     def probe_deleting(self) -> None:  # noqa: B027
         """Deletes what `probe_listing` has left, and raises the error that `delete` would."""
 

@@ -58,6 +58,8 @@ class Bucket:
     tag_form: str = '"{}"'
     """How `If-Match` must spell the ETag."""
     has_conditions: bool = True
+    ignored_header: str = ""
+    """A condition that the service accepts, and does not check."""
     sorts: bool = True
     obeys_start_after: bool = True
     wants_content_md5: bool = False
@@ -102,6 +104,7 @@ class Bucket:
         return (200, self.objects[name]) if name in self.objects else error(404, "NoSuchKey")
 
     def _put(self, name: str, headers, body: bytes) -> Response:
+        del headers[self.ignored_header]
         wanted, wants_absence = headers["If-Match"], headers["If-None-Match"]
         if (wanted or wants_absence) and not self.has_conditions:
             return error(501, "NotImplemented")

@@ -361,6 +361,19 @@ async def test_a_restart_does_not_reset_the_age_of_a_backup_that_needs_a_base(
     assert recorder.metrics().age_seconds > 3600
 
 
+async def test_a_running_backup_notices_at_once_that_its_base_was_deleted(
+    clusters, source, folder, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(recorder_module, "BEAT_S", 0.05)
+    source.put("key", "value")
+    async with recording(clusters[0], folder) as (_kv, _store, recorder):
+        (base,) = folder.glob("bases/*.backup")
+        base.unlink()
+        await eventually(lambda: recorder.metrics().failures_total)
+        await eventually(lambda: any(folder.glob("bases/*.backup")))
+    assert state_at(folder, None, tmp_path / "state") == {b"key": b"value"}
+
+
 async def test_an_idle_cluster_gets_no_snapshot_and_its_backup_no_file(
     clusters, source, folder, monkeypatch
 ):

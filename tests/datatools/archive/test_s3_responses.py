@@ -133,6 +133,8 @@ async def test_a_backup_restarts_and_deletes_old_files_despite_the_quirks_of_cep
     [
         ("has_conditions", False, "does not support"),
         ("tag_form", "W/{}", "needs a service with conditional writes"),
+        ("ignored_header", "If-Match", "ignores the condition of a write"),
+        ("ignored_header", "If-None-Match", "ignores the condition of a write"),
         ("sorts", False, "does not list its objects in order"),
         ("obeys_start_after", False, "does not list its objects in order"),
     ],
