@@ -139,9 +139,10 @@ def add_restore(parser: Parser) -> None:
     after checking that the cluster holds nothing but a part of FILE.
 
     --missing-in repairs a cluster in use after a recovery. It adds the keys of the given partitions
-    that the cluster lacks. If FILE is a backup of the cluster's standby, it also repeats the
-    changes and deletes that the cluster has lost. Keys written or deleted since the recovery stay
-    as they are. FILE must be from before the loss; for a directory, the command names that time.
+    that the cluster lacks, and counts the lost updates and deletions. --reapply repeats those too,
+    as a backup of the cluster's standby always does. Keys written or deleted since the recovery
+    stay as they are. FILE must be from before the loss; for a directory, the command names that
+    time.
 
     FILE may be s3://BUCKET/NAME, or the directory of a continuous backup. From a directory, the
     command restores the last state up to the time --at, by default the newest.
@@ -175,10 +176,11 @@ def add_restore(parser: Parser) -> None:
     be repeated after an interruption. To abandon an interrupted restore, delete the cluster's data.
 
     exit codes:
-      1  --check: FILE is damaged or truncated; --verify: the cluster differs from FILE
+      1  --check: FILE is damaged or truncated; --verify: the cluster differs from FILE;
+         --missing-in has repaired all but the Redis collections that it names
       2  FILE is not a backup or has a newer format; --at is in a gap, or needs a damaged file
       5  a key prevents the restore, and is named; --resume found other data in the cluster;
-         --missing-in has restored nothing, because FILE is from after the loss
+         --missing-in has written nothing, because FILE is from after the loss
 
     Without --replace, --prefix only adds missing keys, and refuses if any key was added or changed
     since the backup. Old pub/sub messages are not published again. --list reads only the newest 500
@@ -198,14 +200,19 @@ def add_restore(parser: Parser) -> None:
     were in the given partitions, and names those that it cannot repair. It warns if the cluster's
     history no longer shows which keys were deleted since the recovery.
 
-    With the backup of a standby, --missing-in repeats changes only within the mirrored prefix, and
-    also deletes the keys that have expired in the standby.
+    --reapply needs a backup of one moment of this cluster, from before its last recovery. With any
+    other, such as that of a part that was recovered separately, it only adds keys. It saves the
+    replaced values in a file in TMPDIR, and also deletes the keys that have expired in the backup.
+    A standby's backup repeats changes only within the mirrored prefix.
+
+    If an older state of a directory has keys that are certainly lost, --missing-in refuses the
+    newest state. To repair a later mistake from that state anyway, give its time with --at.
 
     JSON: {"records", "put", "seconds", "records_per_second", "contents_hash", "verified", "users",
     "roles"}, where the last two count what the restore added. --check prints the JSON of kvstore
     backup, with "contents_hash" instead of "seconds". --list prints lines of {"kind", "from", "to",
     "reason"}. --missing-in prints {"put", "kept", "overwritten", "deleted", "expired",
-    "deleted_later", "damaged"}, and --prefix and --replace print
+    "deleted_later", "damaged", "outdated"}, and --prefix and --replace print
     {"added", "overwritten", "deleted", "kept"}.
     """
     parser.add_argument("file", metavar="FILE", type=parse_location)
@@ -222,6 +229,7 @@ def add_restore(parser: Parser) -> None:
     parser.switch("--accept-old-fences", "For programs that count their own fencing tokens.")
     text = "Bring back the lost keys of these partitions. The cluster need not be empty."
     parser.option("--missing-in PARTITION,…", text, _parse_partitions)
+    parser.switch("--reapply", "With --missing-in: also repeat the lost updates and deletions.")
     parser.set_defaults(run=_restore)
 
 
@@ -249,6 +257,8 @@ def _restore(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--users-only writes no keys, and excludes the other options")
     if args.missing_in and (is_for_keys or args.users_only or args.check):
         raise ConfigurationError("--missing-in only repairs keys, and excludes the other options")
+    if args.reapply and not args.missing_in:
+        raise ConfigurationError("--reapply needs --missing-in")
     has_other_mode = is_for_keys or args.users_only or args.missing_in
     is_in_place = args.replace or args.prefix is not None
     if args.list and (has_other_mode or is_in_place or args.at is not None):

@@ -1,55 +1,44 @@
-"""Implements `kvstore restore --missing-in`.
-
-A backup from after the loss cannot have the lost keys. But somebody may use one to repair a later
-mistake, so the command never chooses an older state unasked. It names that state, and fails only
-if the backup is provably of no use.
-"""
+"""Implements `kvstore restore --missing-in`: plans the repair, decides, and only then writes."""
 
 from __future__ import annotations
 
-import shlex
 import time
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict, replace
 from functools import cache, partial
 from pathlib import Path
 from tempfile import NamedTemporaryFile
-from typing import IO, Final, NamedTuple
+from typing import IO, Final
 
 from kvstore.backup.reader import BackupReader
-from kvstore.cli.backups.restore_source import Source, connection_options, suggest_earlier_state
+from kvstore.cli.backups import repair_messages as messages
+from kvstore.cli.backups.restore_source import Source, suggest_earlier_state
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.text import to_json
-from kvstore.console.printing import counted, json_line, print_message, reporting_applied_write
+from kvstore.console.printing import json_line, print_message, reporting_applied_write
 from kvstore.datatools.archive.claim import BEAT_S
 from kvstore.datatools.archive.head import Head, read_head
 from kvstore.datatools.archive.locations import Location, open_store
-from kvstore.datatools.archive.names import format_time
 from kvstore.datatools.archive.rebuild import rebuild
-from kvstore.datatools.archive.repair.keys import Need, Repair, RepairCounts, Save, find_need
+from kvstore.datatools.archive.repair.keys import Repair, RepairCounts, Save
 from kvstore.datatools.archive.repair.losses import times_before_losses
-from kvstore.datatools.archive.repair.saved import SavedKeys
+from kvstore.datatools.archive.repair.plan import Plan, empty_plan, fill_plan
+from kvstore.datatools.archive.repair.saved import Origin, SavedKeys, Timing
+from kvstore.datatools.archive.repair.verdict import Choice, Findings, OlderState, Verdict, decide
 from kvstore.datatools.archive.table import backup_table
 from kvstore.datatools.archive.timeline import Timeline
 from kvstore.datatools.bulk.rows import Row
 from kvstore.datatools.files.temporary import temporary_directory
 from kvstore.durable import sync_directory, sync_file
-from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument
+from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
 
 _POLL_S: Final = 0.2
-
-
-class _OlderState(NamedTuple):
-    """The last state of a continuous backup before a loss."""
-
-    time_ms: int
-    need: Need
 
 
 def restore_missing(options: Options, source: Source, args: Namespace) -> int:
@@ -60,41 +49,97 @@ def restore_missing(options: Options, source: Source, args: Namespace) -> int:
             f"the cluster has no partition {max(args.missing_in)}: its last one is"
             f" {cluster.settings.partitions - 1}"
         )
-    with (
-        _loaded(source.file, source.until_ms, cluster, args.missing_in) as saved,
-        _saving_replaced() as save,
-        progress(None, label="restoring") as advance,
-    ):
-        if source.is_present and saved.follows_recovery:
-            saved.is_overtaken = _backup_goes_on(args.file, source.until_ms or 0)
-
-        async def run(client: AsyncClient) -> Repair:
-            repair = Repair(client, saved, save, print_message)
-            await repair.run(partial(advance, 0))
-            return repair
-
-        repair = options.run_transfer(run)
-    older = _older_state(options, source, saved, args)
-    if advice := _advice(saved, older, args):
-        if not repair.has_helped and _lacks_lost_keys(saved, older):
+    with _planned(options, source, cluster, args.missing_in) as plan:
+        saved, found = plan.saved, plan.findings
+        older = _older_state(options, source, plan, args.file)
+        verdict = decide(found, saved.timing, _choice(source, plan, args), older)
+        advice = messages.where_lost_keys_are(saved, older, args)
+        if verdict is Verdict.REFUSE or saved.without_copy:
             raise InvalidArgument(f"nothing was restored, because {advice}")
+        if args.reapply:
+            _prepare_to_reapply(plan)
+        reapplies = args.reapply or saved.origin is Origin.STANDBY
+        counts = _carry_out(options, plan, adds=verdict is Verdict.REPAIR, reapplies=reapplies)
+    if advice:
         print_message(advice)
-    elif source.until_ms and args.at is None and not (repair.has_helped or cluster.recovery_index):
+    elif counts.outdated:
+        print_message(messages.how_to_reapply(found, source, args))
+    elif _is_newest(source, args) and not cluster.recovery_index and not found.is_of_use:
         suggest_earlier_state(source, "the newest state has no key that the cluster lacks")
     with reporting_applied_write():
-        options.show(asdict(repair.counts), _summary(repair.counts, saved))
-    return ExitCode.DONE
+        options.show(asdict(counts), messages.summary(counts, saved, has_reapplied=reapplies))
+    return ExitCode.NO if counts.damaged else ExitCode.DONE
 
 
 @contextmanager
-def _loaded(
-    file: Path, time_ms: int | None, cluster: ClusterMap, partitions: frozenset[int]
-) -> Iterator[SavedKeys]:
+def _planned(
+    options: Options,
+    source: Source,
+    cluster: ClusterMap,
+    partitions: frozenset[int],
+    later_state: SavedKeys | None = None,
+) -> Iterator[Plan]:
+    """Yields the plan for a repair from `source`."""
     with backup_table() as table:
-        with BackupReader.open(file) as reader, progress(None, label="reading") as advance:
-            saved = SavedKeys(table, cluster, partitions, time_ms or reader.header.taken_ms)
-            saved.load(reader, print_message, partial(advance, 0))
-        yield saved
+        with BackupReader.open(source.file) as reader, progress(None, label="reading") as advance:
+            saved = SavedKeys(table, cluster, partitions, source.until_ms or reader.header.taken_ms)
+            saved.load(reader, source.recovery_index, print_message, partial(advance, 0))
+        with empty_plan(saved) as plan:
+            with progress(None, label="comparing") as advance:
+                options.run_transfer(
+                    lambda client: fill_plan(client, plan, partial(advance, 0), later_state)
+                )
+            yield plan
+
+
+def _older_state(
+    options: Options, source: Source, given: Plan, location: Location
+) -> OlderState | None:
+    """If `source` is a state of a continuous backup after a loss, returns the last state before a
+    loss, preferably one that can repair something."""
+    if source.until_ms is None or given.saved.origin is not Origin.OWN:
+        return None
+    older = None
+    with open_store(location) as store:
+        timeline = Timeline(store)
+        times_ms = times_before_losses(timeline, given.saved.cluster.recovery_index)
+        if not times_ms or source.until_ms <= times_ms[0]:
+            return None
+        for time_ms in times_ms:
+            try:
+                found = _findings_at(options, timeline, time_ms, given)
+            except (ConfigurationError, CorruptionError):
+                break  # that time cannot be restored
+            older = OlderState(time_ms, found, is_latest_loss=time_ms == times_ms[0])
+            if older.has_lost_keys or found.outdated:
+                break
+    return older
+
+
+def _findings_at(options: Options, timeline: Timeline, time_ms: int, given: Plan) -> Findings:
+    """Returns what the state at `time_ms` can repair, and the `given` plan cannot."""
+    saved = given.saved
+    with temporary_directory() as folder:
+        file = Path(folder, "older.backup")
+        mark, _until_ms, _users = rebuild(timeline, time_ms, file)
+        source = Source(file, "", time_ms, recovery_index=mark.recovery)
+        with _planned(options, source, saved.cluster, saved.partitions, saved) as plan:
+            found = plan.findings
+    return replace(found, mendable=max(0, found.mendable - given.findings.mendable))
+
+
+def _is_newest(source: Source, args: Namespace) -> bool:
+    return source.until_ms is not None and args.at is None
+
+
+def _choice(source: Source, plan: Plan, args: Namespace) -> Choice:
+    if not _is_newest(source, args):
+        return Choice.NAMED
+    if not source.is_present or plan.saved.timing is not Timing.AFTER_RECOVERY:
+        return Choice.NEWEST
+    if plan.findings.is_of_use and _backup_goes_on(args.file, source.until_ms or 0):
+        return Choice.OVERTAKEN
+    return Choice.NEWEST
 
 
 def _backup_goes_on(location: Location, until_ms: int) -> bool:
@@ -109,73 +154,25 @@ def _backup_goes_on(location: Location, until_ms: int) -> bool:
     return False
 
 
-def _older_state(
-    options: Options, source: Source, saved: SavedKeys, args: Namespace
-) -> _OlderState | None:
-    """If `source` is a state of a continuous backup after a loss, returns the last state before a
-    loss, preferably one that has keys which the cluster lacks."""
-    if source.until_ms is None or not saved.is_of_cluster:
-        return None
-    older = None
-    with open_store(args.file) as store, temporary_directory() as folder:
-        timeline, file = Timeline(store), Path(folder, "older.backup")
-        times_ms = times_before_losses(timeline, saved.cluster.recovery_index)
-        for time_ms in times_ms if times_ms and times_ms[0] < source.until_ms else ():
-            with suppress(ConfigurationError, CorruptionError):  # that time cannot be restored
-                rebuild(timeline, time_ms, file)
-                with _loaded(file, time_ms, saved.cluster, saved.partitions) as earlier:
-                    need = options.run_transfer(partial(find_need, saved=earlier))
-                # The history does not show the deletions before the latest recovery.
-                is_certain = need.is_certain and time_ms == times_ms[0]
-                older = _OlderState(time_ms, Need(need.missing, is_certain))
-            if older is None or older.need.missing:
-                break
-    return older
+def _prepare_to_reapply(plan: Plan) -> None:
+    """Says what `--reapply` cannot do. Raises PermissionDenied unless the plan is complete."""
+    if not plan.saved.marks:
+        print_message(messages.CANNOT_REAPPLY)
+    elif not plan.findings.has_seen_all_keys:
+        raise PermissionDenied("nothing was restored: --reapply needs the right to read all keys")
+    elif plan.findings.outdated:
+        print_message(messages.REUSED_REVISIONS)
 
 
-def _advice(saved: SavedKeys, older: _OlderState | None, args: Namespace) -> str:
-    """Returns where the lost keys are, or nothing if this backup may have them all."""
-    rest = f"--missing-in {','.join(map(str, sorted(saved.partitions)))}{connection_options(args)}"
-    if older is not None:
-        if not older.need.missing:
-            return ""
-        source = shlex.join([str(args.file), "--at", format_time(older.time_ms)])
-        doubt = "" if older.need.is_certain else ", which programs may have deleted since"
-        return (
-            "this state is from after the cluster lost writes. The last state before that has"
-            f" {counted(older.need.missing, 'keys')} that the cluster lacks{doubt}. To bring them"
-            f" back, run kvstore restore {source} {rest}"
-        )
-    if saved.without_copy:
-        reason = f"no survivor had a copy of partition {saved.without_copy[0]} for this backup"
-    elif saved.follows_recovery:
-        reason = "this backup is from after the cluster's recovery"
-    else:
-        return ""
-    return (
-        f"{reason}, so it cannot have the lost keys. With an older backup, the directory of a"
-        f" continuous backup, or a backup of the standby as FILE, run kvstore restore FILE {rest}"
-    )
+def _carry_out(options: Options, plan: Plan, *, adds: bool, reapplies: bool) -> RepairCounts:
+    with _saving_replaced() as save, progress(None, label="restoring") as advance:
 
+        async def run(client: AsyncClient) -> RepairCounts:
+            repair = Repair(client, plan, save, print_message)
+            await repair.run(partial(advance, 0), adds=adds, reapplies=reapplies)
+            return repair.counts
 
-def _lacks_lost_keys(saved: SavedKeys, older: _OlderState | None) -> bool:
-    """Returns whether it is certain that the cluster has lost keys which `saved` does not have."""
-    if older is not None and older.need.is_certain:
-        return True
-    return bool(saved.without_copy) or not saved.has_older_keys
-
-
-def _summary(counts: RepairCounts, saved: SavedKeys) -> str:
-    line = f"restored {counts.put} missing records, and kept {counts.kept} that the cluster has"
-    if any(saved.marks.values()):
-        line += f"; overwrote {counts.overwritten} and deleted {counts.deleted}, as in the standby"
-    if counts.expired:
-        line += f"; left out {counts.expired} whose TTL has ended"
-    if counts.deleted_later:
-        line += f"; left out {counts.deleted_later} that programs have deleted since the recovery"
-    if counts.damaged:
-        line += f"; could NOT repair {counted(counts.damaged, 'collections')}"
-    return line
+        return options.run_transfer(run)
 
 
 @contextmanager

@@ -38,6 +38,8 @@ class Source(NamedTuple):
     is_present: bool = False
     """Whether this is the very last state of a continuous backup that may be running, and no time
     was chosen."""
+    recovery_index: int | None = None
+    """For a continuous backup, the index of the cluster's last recovery before the state."""
 
 
 def suggest_earlier_state(source: Source, finding: str) -> None:
@@ -109,7 +111,8 @@ def state_at(location: Location, at_ms: int | None, *, needs_users: bool) -> Ite
         at = [] if again_ms is None else ["--at", format_time(again_ms)]
         head = timeline.head
         is_present = at_ms is None and bool(head and head.owner and head.confirmed_ms <= until_ms)
-        yield Source(path, shlex.join([str(location), *at]), until_ms, is_present)
+        arguments = shlex.join([str(location), *at])
+        yield Source(path, arguments, until_ms, is_present, mark.recovery)
 
 
 @contextmanager

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,11 +14,26 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
+from kvstore.backup.reader import BackupReader
+from kvstore.redis.tree.layout import PAGES
 from tests.conftest import Command, Finished
+from tests.datatools.archive.conftest import at, await_mark, backing_up
 from tests.datatools.mirror.test_command import mirroring
 from tests.datatools.mirror.test_redis_data import send
 
 ALL = "0-3"
+FIELDS = 200
+OLD_FIELD = b"x" * 100
+
+
+def create(name: str) -> str:
+    """Returns the Redis request for a hash of several pages."""
+    return f"HSET {name} " + " ".join(f"f{each:03d} {OLD_FIELD.decode()}" for each in range(FIELDS))
+
+
+def printed_command(output: str) -> list[str]:
+    """Returns the arguments of the command that a repair has advised."""
+    return shlex.split(re.search(r"run kvstore (.*)", output)[1])
 
 
 class Scene:
@@ -35,10 +52,28 @@ class Scene:
         """Recovers the cluster. A file cannot tell the keys deleted until now from lost ones."""
         self.run("recover", "--rolled-back", "--yes")
 
-    def repair(self, source: str, partitions: str = ALL) -> str:
+    def repair(self, source: str, partitions: str = ALL, *flags: str) -> str:
         """Returns all output of a repair that succeeds."""
-        finished = self.run("restore", source, "--missing-in", partitions)
+        finished = self.run("restore", source, "--missing-in", partitions, *flags)
         return finished.err + finished.out.decode()
+
+    def record_present(self) -> None:
+        """Runs the continuous backup `archive` until it has the present state."""
+        with backing_up(archive := Path.cwd() / "archive", *at(self.cluster)):
+            await_mark(archive, self.kv)
+
+    def saved_keys(self, file: str) -> list[bytes]:
+        with BackupReader.open(Path(file)) as reader:
+            return [key for chunk in reader.chunks() for key, _record in chunk]
+
+    def pages(self) -> list[bytes]:
+        """Returns the keys of all pages of Redis database 0."""
+        return list(self.kv.scan_keys(prefix=b"redis/0/" + PAGES))
+
+    def name_in_other_partition(self, name: str, prefix: str = "redis/0/") -> str:
+        partition = self.kv.locate(prefix + name).partition
+        names = (f"{name}{number}" for number in range(100))
+        return next(each for each in names if self.kv.locate(prefix + each).partition != partition)
 
     def redis(self, *requests: str) -> list[Any]:
         """Sweeps database 0, and then sends `requests` to a new gateway."""

@@ -3,32 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import re
-import shlex
 from collections.abc import Collection
 from pathlib import Path
 
 import pytest
 
-from kvstore import Client, LocalCluster
-from kvstore.cli.backups import restore_jobs
+from kvstore import Client, HistoryGone, LocalCluster
+from kvstore.cli.backups import restore_jobs, restore_missing
+from kvstore.client.admin.changed_keys import ChangedKeys
 from kvstore.datatools.archive.repair.later import LaterKeys
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Timeline
 from tests.conftest import Command
 from tests.datatools.archive.conftest import at, await_mark, backing_up, end_ms
-from tests.datatools.repair.conftest import ALL, Scene
+from tests.datatools.repair.conftest import ALL, Scene, create, printed_command
 from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 LOST = {b"order/%d" % number: b"paid" for number in range(20)}
-
-
-def record_present(scene: Scene) -> None:
-    """Runs the continuous backup `archive` until it has the present state."""
-    with backing_up(archive := Path.cwd() / "archive", *at(scene.cluster)):
-        await_mark(archive, scene.kv)
 
 
 @pytest.mark.parametrize("recoveries", [1, 2])
@@ -38,21 +31,45 @@ def test_the_newest_state_is_refused_with_a_command_that_brings_the_keys_back(
     scene.kv.put("survived", "yes")
     with scene.rolled_back():
         scene.kv.put_many(LOST)
-        record_present(scene)
+        scene.record_present()
     for _ in range(recoveries):
-        record_present(scene)
+        scene.record_present()
         scene.recover()
-    record_present(scene)
+    scene.kv.put("session", "valid")
+    scene.record_present()
+    scene.kv.delete("session")
+    before = dict(scene.kv.scan())
 
     refused = scene.command("restore", "archive", "--missing-in", ALL)
+    assert dict(scene.kv.scan()) == before
     # After a second recovery, nothing proves that programs have not deleted the keys before it.
     assert (refused.code, refused.out == b"") == ((5, True) if recoveries == 1 else (0, False))
     assert "has 20 keys that the cluster lacks" in refused.err
-    named = shlex.split(re.search(r"run kvstore (.*)", refused.err)[1])
+    named = printed_command(refused.err)
     for _ in range(2):
         scene.run(*named)
         assert dict(scene.kv.scan(prefix="order/")) == LOST
     assert "--at" not in scene.repair("archive")
+
+
+def test_a_state_without_the_lost_pages_is_refused_with_a_command_that_brings_them_back(
+    scene: Scene,
+) -> None:
+    scene.redis(create("prices"))
+    scene.record_present()
+    scene.kv.delete_many(scene.pages())
+    scene.recover()
+    scene.record_present()
+    refused = scene.command("restore", "archive", "--missing-in", ALL)
+    assert refused.code == 5
+    assert "the lost pages of 1 Redis collection" in refused.err
+    scene.run(*printed_command(refused.err))
+    assert len(scene.redis("HGETALL prices")[0]) == 400
+
+    scene.record_present()  # both states have the pages that a later mistake deletes
+    scene.kv.delete_many(scene.pages())
+    assert "--at" not in scene.repair("archive")
+    assert len(scene.redis("HGETALL prices")[0]) == 400
 
 
 def test_the_newest_state_of_a_running_backup_revives_no_key_that_is_deleted_meanwhile(
@@ -66,7 +83,7 @@ def test_the_newest_state_of_a_running_backup_revives_no_key_that_is_deleted_mea
 
     with scene.rolled_back():
         scene.kv.put_many(LOST)
-        record_present(scene)
+        scene.record_present()
     scene.recover()
     scene.kv.put("session", "valid")
     with backing_up(archive := Path.cwd() / "archive", *at(scene.cluster)):
@@ -78,14 +95,49 @@ def test_the_newest_state_of_a_running_backup_revives_no_key_that_is_deleted_mea
         scene.run("restore", "archive", "--at", before, "--missing-in", ALL)
         assert scene.kv.get("session") == b"valid"
 
+        scene.run(*printed_command(refused.err))
+        await_mark(archive, scene.kv)
+        with monkeypatch.context() as patch:
+            patch.setattr(restore_jobs, "check_backup", revoke_the_session)
+            assert "left out 1 that programs have deleted" in scene.repair("archive")
+        assert scene.kv.get("session") is None
+
+
+def test_a_stopped_backup_repairs_a_mistake_long_after_a_recovery(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def history_is_gone(*_arguments: object) -> None:
+        raise HistoryGone("a month has passed")
+
+    scene.kv.put_many({"order": "paid", "session": "valid"})
+    scene.record_present()
+    scene.recover()
+    scene.kv.delete("session")
+    with backing_up(archive := Path.cwd() / "archive", *at(scene.cluster)) as backup:
+        await_mark(archive, scene.kv)
+        recorded_ms = end_ms(archive)
+        block_until(lambda: Timeline(DirectoryStore(archive)).head.confirmed_ms >= recorded_ms)
+        backup.kill()
+    scene.kv.delete("order")
+    monkeypatch.setattr(ChangedKeys, "catch_up", history_is_gone)
+    monkeypatch.setattr(restore_missing, "BEAT_S", 0.1)
+    said = scene.repair("archive")
+    assert "has 1 key that the cluster lacks, which programs may have deleted since" in said
+    assert scene.kv.get_many(("order", "session")) == {b"order": b"paid"}
+
+    min(archive.glob("bases/*.backup")).unlink()  # as `--keep` does
+    scene.kv.delete("order")
+    assert "--at" not in scene.repair("archive")
+    assert scene.kv.get("order") == b"paid"
+
 
 def test_keys_that_were_deleted_between_two_recoveries_prove_no_loss(scene: Scene) -> None:
     scene.kv.put_many({"survived": "yes", "session": "valid"})
-    record_present(scene)
+    scene.record_present()
     for _ in range(2):
         scene.recover()
         scene.kv.delete("session")
-        record_present(scene)
+        scene.record_present()
     assert "may have deleted" in scene.repair("archive")
 
 

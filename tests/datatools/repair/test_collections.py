@@ -7,32 +7,20 @@ import re
 import pytest
 
 from kvstore.redis.tree.layout import PAGES, RESERVED
-from tests.datatools.repair.conftest import Scene
+from tests.datatools.repair.conftest import ALL, FIELDS, OLD_FIELD, Scene, create, printed_command
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
-
-FIELDS = 200
-OLD = b"x" * 100
-
-
-def create(name: str) -> str:
-    return f"HSET {name} " + " ".join(f"f{each:03d} {OLD.decode()}" for each in range(FIELDS))
 
 
 def changed_fields(scene: Scene, name: str) -> dict[bytes, bytes]:
     """Reads a whole hash, after a sweep."""
     (reply,) = scene.redis(f"HGETALL {name}")
     assert len(reply) == 2 * FIELDS
-    return {k: v for k, v in zip(reply[::2], reply[1::2], strict=True) if v != OLD}
+    return {k: v for k, v in zip(reply[::2], reply[1::2], strict=True) if v != OLD_FIELD}
 
 
 def partition_of(scene: Scene, name: str) -> int:
     return scene.kv.locate(f"redis/0/{name}").partition
-
-
-def name_in_other_partition(scene: Scene, name: str) -> str:
-    names = (f"{name}{number}" for number in range(100))
-    return next(each for each in names if partition_of(scene, each) != partition_of(scene, name))
 
 
 def lose_partition_of(scene: Scene, name: str) -> str:
@@ -69,7 +57,7 @@ def test_a_standby_replaces_a_hash_whole_unless_it_was_written_since(scene: Scen
 def test_a_renamed_hash_is_whole_again_whichever_part_was_lost(
     scene: Scene, lost: str, renamed: str
 ) -> None:
-    new = name_in_other_partition(scene, "old")
+    new = scene.name_in_other_partition("old")
     scene.redis(create("old"))
     scene.run("backup", "after.backup")
     scene.redis(f"RENAME old {new}")
@@ -86,13 +74,79 @@ def test_a_renamed_hash_is_whole_again_whichever_part_was_lost(
 
 
 def test_a_hash_that_lost_all_its_newer_pages_goes_back_to_the_backup(scene: Scene) -> None:
-    new = name_in_other_partition(scene, "old")
+    new = scene.name_in_other_partition("old")
     scene.redis(create("old"), f"RENAME old {new}")
     scene.run("backup", "file.backup")
     scene.redis(f"HSET {new} f000 lost")
     said = scene.repair("file.backup", lose_partition_of(scene, "old"))
     assert f"redis/0/{new} had lost all its pages" in said
     assert changed_fields(scene, new) == {}
+
+
+def test_lost_writes_of_hashes_are_reapplied_after_their_keys_were_added(scene: Scene) -> None:
+    scene.redis(*map(create, ("old", "edited", "limited", "torn")))
+    with scene.rolled_back():
+        scene.redis("RENAME old new", "HSET edited f000 lost", "EXPIRE limited 1000")
+        scene.redis(
+            "RENAME torn moved", "HSET moved f000 lost", create("brief"), "EXPIRE brief 900"
+        )
+        scene.run("backup", "file.backup")
+    scene.kv.delete_many(key for key in scene.pages() if b"torn" in key)
+    scene.recover()
+    added = scene.command("restore", "file.backup", "--missing-in", ALL)
+    assert added.code == 1
+    assert "redis/0/torn has lost pages, and a later write" in added.err
+    scene.run(*printed_command(added.err))
+    assert scene.redis("EXISTS old torn") == [0]
+    assert changed_fields(scene, "new") == changed_fields(scene, "limited") == {}
+    assert changed_fields(scene, "edited") == changed_fields(scene, "moved") == {b"f000": b"lost"}
+    assert all(0 < each <= 1000 for each in scene.redis("TTL limited", "TTL brief"))
+
+
+def test_a_hash_that_has_some_of_its_newer_pages_does_not_go_back(scene: Scene) -> None:
+    scene.redis(create("h"))
+    scene.run("backup", "file.backup")
+    older = scene.kv.get_many(scene.pages())
+    scene.redis("HSET h f000 later")
+    newer = scene.kv.get_many(scene.pages())
+    scene.kv.delete_many(key for key in newer if newer[key] != older.get(key))
+    scene.recover()
+    before = dict(scene.kv.scan())
+    assert scene.command("restore", "file.backup", "--missing-in", ALL).code == 1
+    assert dict(scene.kv.scan()) == before
+
+
+@pytest.mark.parametrize("saved", ["no collection", "a torn older version", "a namesake"])
+def test_a_hash_without_pages_is_named_if_the_backup_has_no_whole_version(
+    scene: Scene, saved: str
+) -> None:
+    if saved != "no collection":
+        scene.redis(create("h"))
+    if saved == "a torn older version":
+        last = scene.pages()[-1]
+        data = scene.kv.get(last)
+        scene.kv.delete(last)
+    scene.run("backup", "file.backup")
+    if saved == "a torn older version":
+        scene.kv.put(last, data)
+        scene.redis("HSET h f000 later")
+    else:
+        scene.redis("DEL h", create("h"), "HSET h f000 later")
+    scene.kv.delete_many(scene.pages())
+    scene.recover()
+    root = scene.kv.get("redis/0/h")
+    finished = scene.command("restore", "file.backup", "--missing-in", ALL)
+    assert (finished.code, "redis/0/h has lost pages" in finished.err) == (1, True)
+    assert scene.kv.get("redis/0/h") == root
+
+
+def test_a_collection_with_an_unreadable_root_is_named(scene: Scene) -> None:
+    scene.redis(create("h"))
+    scene.kv.put("redis/0/h", scene.kv.get("redis/0/h")[:-3])
+    scene.run("backup", "file.backup")
+    scene.recover()
+    finished = scene.command("restore", "file.backup", "--missing-in", ALL)
+    assert (finished.code, "redis/0/h has lost pages" in finished.err) == (1, True)
 
 
 def test_collections_that_cannot_be_whole_are_named_and_left_alone(scene: Scene) -> None:
@@ -107,7 +161,9 @@ def test_collections_that_cannot_be_whole_are_named_and_left_alone(scene: Scene)
     lose_a_page_of("newer")
     scene.recover()
     before = dict(scene.kv.scan())
-    said = scene.repair("file.backup")
+    finished = scene.command("restore", "file.backup", "--missing-in", ALL)
+    said = finished.err + finished.out.decode()
+    assert finished.code == 1
     assert "redis/0/torn was left out" in said
     assert "redis/0/newer has lost pages" in said
     assert "could NOT repair 2 collections" in said

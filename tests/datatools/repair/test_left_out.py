@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import sqlite3
 import time
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
-from kvstore import Client, LocalCluster
+from kvstore import Client, LocalCluster, PermissionDenied, Unavailable
+from kvstore.cli.backups import restore_missing
+from kvstore.client.admin.changed_keys import ChangedKeys
+from kvstore.client.admin.positions import Position
 from kvstore.client.lock.holder import new_owner
 from kvstore.client.lock_records import QUEUE_MARKER
+from kvstore.datatools.archive.repair.verdict import Verdict, decide
+from kvstore.datatools.archive.table import BackupTable
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror.state import MirrorState
 from kvstore.redis.core.layout import KeyLayout
@@ -18,7 +25,7 @@ from kvstore.redis.tree import layout
 from tests.backup.files import write_file
 from tests.conftest import Command
 from tests.datatools.archive.test_replace import SAVED, standby_with_increment
-from tests.datatools.repair.conftest import Scene
+from tests.datatools.repair.conftest import ALL, Scene
 from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -79,6 +86,36 @@ def test_the_increment_that_a_standby_was_applying_is_finished(scene: Scene) -> 
     assert dict(scene.kv.scan()) == SAVED
 
 
+@pytest.mark.parametrize(
+    "doubt", ["none", "no mark", "no position", "promoting", "no recovery", "no snapshot"]
+)
+def test_a_standby_deletes_only_in_its_prefix_and_only_without_doubt(
+    scene: Scene, doubt: str
+) -> None:
+    scene.kv.put_many({"app/deleted": "old", "other": "old"})
+    cluster = scene.kv.cluster_map()
+    mark = dict.fromkeys(range(4), 1 << 60)
+    state = MirrorState(
+        owner="mirror",
+        source=cluster.cluster_id,
+        copy_from=None,
+        mark=mark,
+        position=Position(cluster.cluster_id, cluster.recovery_index + 1, mark),
+    )
+    changes = {
+        "no mark": {"mark": None},
+        "no position": {"position": None},
+        "promoting": {"is_promoting": True},
+        "no recovery": {"position": Position(cluster.cluster_id, cluster.recovery_index, mark)},
+    }
+    keys = {b"app/" + STATE_KEY_SUFFIX: state.changed(**changes.get(doubt, {})).encode()}
+    keys[layout.page_key(DATABASE, ID, 1)] = b"a page of the standby's own"
+    write_file(Path("standby.backup"), keys, is_snapshot=doubt != "no snapshot")
+    scene.repair("standby.backup")
+    staying = [b"other"] if doubt == "none" else [b"app/deleted", b"other"]
+    assert list(scene.kv.scan_keys()) == staying
+
+
 def test_ttls_have_run_on_since_the_backup(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     scene.kv.put("ended", "session", ttl=1000)
     scene.kv.put("running", "session", ttl=5000)
@@ -89,6 +126,45 @@ def test_ttls_have_run_on_since_the_backup(scene: Scene, monkeypatch: pytest.Mon
     assert "left out 1 whose TTL has ended" in scene.repair("file.backup")
     assert list(scene.kv.scan_keys()) == [b"running"]
     assert 2000 < scene.kv.ttl("running") <= 3000
+
+
+def test_a_key_whose_ttl_ends_after_the_plan_stays_absent(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def decide_slowly(*arguments: object) -> Verdict:
+        monkeypatch.setattr(time, "time_ns", lambda: real() + 2000 * 10**9)
+        return decide(*arguments)
+
+    scene.kv.put("session", "valid", ttl=1000)
+    scene.run("backup", "file.backup")
+    scene.kv.delete("session")
+    real = time.time_ns
+    monkeypatch.setattr(restore_missing, "decide", decide_slowly)
+    assert "left out 1 whose TTL has ended" in scene.repair("file.backup")
+    assert scene.kv.get("session") is None
+
+
+@pytest.mark.parametrize(
+    ("method", "problem", "code"),
+    [
+        ("current_revisions", PermissionDenied("not for this user"), 0),
+        ("catch_up", Unavailable("no changes arrive"), 3),
+        ("add_keys", sqlite3.OperationalError("disk is full"), 2),
+    ],
+)
+def test_a_history_that_cannot_be_read_is_never_taken_for_an_empty_one(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, method: str, problem: Exception, code: int
+) -> None:
+    scene.kv.put("session", "valid")
+    scene.run("backup", "file.backup")
+    scene.recover()
+    scene.kv.delete("session")
+    owner = BackupTable if method == "add_keys" else ChangedKeys
+    monkeypatch.setattr(owner, method, Mock(side_effect=problem))
+    finished = scene.command("restore", "file.backup", "--missing-in", ALL)
+    assert finished.code == code
+    assert ("can come back" in finished.err) == (code == 0)
+    assert scene.kv.get("session") == (b"valid" if code == 0 else None)
 
 
 @pytest.mark.parametrize("source", ["file", "standby"])

@@ -12,10 +12,12 @@ therefore never see half a collection, and may keep running.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from enum import Enum, auto
+from itertools import islice
+from typing import Final, NamedTuple, TypeVar
 
 from xxhash import xxh3_64_intdigest, xxh3_128_hexdigest
 
@@ -24,7 +26,13 @@ from kvstore.client.outcomes import gather_all
 from kvstore.datatools.archive.repair.saved import SavedKeys
 from kvstore.datatools.archive.table import BackupTable
 from kvstore.datatools.bulk.rows import Row
-from kvstore.datatools.bulk.special_keys import collection_id_in, database_of, has_pages
+from kvstore.datatools.bulk.special_keys import (
+    KeyKind,
+    collection_id_in,
+    database_of,
+    has_pages,
+    kind_of,
+)
 from kvstore.redis.core.layout import pack_value, unpack_value
 from kvstore.redis.tree import layout
 from kvstore.redis.tree.errors import UnreadableCollection
@@ -32,6 +40,9 @@ from kvstore.redis.tree.node import decode_node
 from kvstore.redis.tree.pages import PageLink, child_links
 from kvstore.redis.tree.root import decode_root
 
+T = TypeVar("T")
+
+_COLLECTIONS_AT_ONCE: Final = 16
 _PAGES_AT_ONCE: Final = 64
 _NEW_ID_DIGITS: Final = 24
 """The length of the random end of an id (`layout.new_collection_id`)."""
@@ -73,16 +84,78 @@ class Survey(NamedTuple):
     missing: int
 
 
+class Remedy(Enum):
+    """What a backup can do for a collection of the cluster."""
+
+    UNNEEDED = auto()
+    ADD_PAGES = auto()
+    GO_BACK = auto()
+    """All pages are lost, and the backup has an older version of the collection."""
+    REAPPLY = auto()
+    """The collection was deleted, renamed or replaced later, and that write is lost too."""
+    IMPOSSIBLE = auto()
+
+
+class Diagnosis(NamedTuple):
+    """The state of a collection whose root in the cluster is `current`."""
+
+    remedy: Remedy
+    current: Record
+    older: Row[bytes] | None = None
+    """The version for `GO_BACK`."""
+
+
+class Databases:
+    """The prefixes of the Redis databases that have large collections."""
+
+    def __init__(self, certain: Iterable[bytes]) -> None:
+        self._certain = set(certain)
+        self._guessed: set[bytes] = set()
+        """Only a page shows its database, and a database may have lost all its pages."""
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(sorted(self._certain | self._guessed))
+
+    def note(self, key: bytes, record: Record) -> None:
+        """Takes any key of the cluster."""
+        if kind_of(key, None) is KeyKind.PAGE:
+            self._certain.add(database_of(key))
+        elif has_pages(record) and database_of(key) != key:
+            self._guessed.add(database_of(key))
+
+    def of(self, key: bytes) -> bytes:
+        """Returns the database of the root `key`."""
+        known = [each for each in self._certain if key.startswith(each)]
+        return max(known, key=len, default=database_of(key))
+
+
+async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[None]]) -> None:
+    """Works on collections, a few at a time."""
+    rest = iter(items)
+    while True:
+        some = list(islice(rest, _COLLECTIONS_AT_ONCE))
+        if not some:
+            return
+        await gather_all(map(work, some))
+
+
 class Collections:
     """The collections of a cluster and of a backup. Call `find_roots` before `put`."""
 
-    def __init__(self, client: AsyncClient, saved: SavedKeys, roots: BackupTable) -> None:
+    def __init__(
+        self, client: AsyncClient, saved: SavedKeys, databases: Databases, roots: BackupTable
+    ) -> None:
         """`roots` must be empty."""
-        self._client, self._saved, self._roots = client, saved, roots
+        self._client = client
+        self._saved = saved
+        self._databases = databases
+        self._roots = roots
 
     async def find_roots(self) -> None:
         """Notes the cluster's roots. The registry cannot tell, because it may be lost."""
-        for database in sorted(filter(self._saved.is_mirrored, self._saved.databases)):
+        for database in self._databases:
+            if not database.startswith(self._saved.prefixes):
+                continue
             scan = self._client.scan_records(start=database, end=database + layout.RESERVED)
             async with aclosing(scan):
                 async for key, record in scan:
@@ -95,41 +168,86 @@ class Collections:
             if self._saved.partition_of(entry_key) in self._saved.partitions:
                 yield record.value
 
-    def saved_version(self, key: bytes, current: Record) -> Record | None:
-        """Returns the backup's root of the collection that the cluster has as `current`."""
+    async def diagnose(self, key: bytes) -> Diagnosis | None:
+        """Examines the cluster's collection `key`. Returns None if it is gone, or is changing."""
+        current = await self._client.get_record(key)
+        if current is None or not has_pages(current):
+            return None
+        pages = await self.survey(key, current.value)
+        if not pages.missing:
+            return Diagnosis(Remedy.ADD_PAGES if pages.in_backup else Remedy.UNNEEDED, current)
+        if await self._client.get(key) != current.value:
+            return None  # a gateway that has just changed the collection has changed its pages too
+        return await self._find_substitute(key, current, pages)
+
+    async def _find_substitute(self, key: bytes, current: Record, pages: Survey) -> Diagnosis:
+        """Looks for a replacement of a collection whose `pages` nobody has completely."""
+        older = self._saved_version(key, current)
+        if self._saved.is_outdated(key, current) and not self._is_under_its_key(key, older):
+            return Diagnosis(Remedy.REAPPLY, current)
+        if older is None or pages.in_place:
+            return Diagnosis(Remedy.IMPOSSIBLE, current)
+        older_pages = await self.survey(key, older.value)
+        if older_pages.missing:
+            return Diagnosis(Remedy.IMPOSSIBLE, current)
+        return Diagnosis(Remedy.GO_BACK, current, older)
+
+    def _saved_version(self, key: bytes, current: Record) -> Row[bytes] | None:
+        """Returns the backup's version of the collection that the cluster has as `current`."""
         tree = self._tree(key, current.value)
         entry = self._saved.table.get(tree.entry_key)
-        root = self._saved.table.get(tree.database + entry.value if entry else key)
-        return root if root and collection_id_in(root.value) == tree.id else None
+        saved_key = key if entry is None else tree.database + entry.value
+        root = self._saved.table.get(saved_key)
+        if root is None or collection_id_in(root.value) != tree.id:
+            return None
+        return self._saved.row_now(key, root)
+
+    def _is_under_its_key(self, key: bytes, version: Row[bytes] | None) -> bool:
+        """Returns whether the backup has `version` of a collection under `key`."""
+        row = self._saved.row_of(key)
+        if row is None or version is None:
+            return False
+        return row.value == version.value
 
     async def survey(self, key: bytes, value: bytes) -> Survey:
         """Counts the pages that the root `value` needs."""
         in_place = in_backup = missing = 0
         try:
             async for pages in self._pages(self._tree(key, value)):
-                in_place += sum(each.is_in_place for each in pages)
-                missing += sum(each.data is None for each in pages)
-                in_backup += sum(not (each.data is None or each.is_in_place) for each in pages)
+                for page in pages:
+                    if page.data is None:
+                        missing += 1
+                    elif page.is_in_place:
+                        in_place += 1
+                    else:
+                        in_backup += 1
         except UnreadableCollection:
             missing += 1
         return Survey(in_place, in_backup, missing)
 
-    async def complete(self, key: bytes, current: Record) -> None:
-        """Writes the pages that the cluster's root `current` lacks."""
+    async def complete(self, key: bytes, current: Record) -> bool:
+        """Writes the pages that the cluster's root `current` lacks. Returns False if a gateway has
+        changed the collection meanwhile."""
         tree = self._tree(key, current.value)
         async for pages in self._pages(tree):
-            if lacking := [each for each in pages if each.data and not each.is_in_place]:
-                if await self._client.get(key) != current.value:
-                    return  # its pages have changed with it
-                await gather_all(self._put_page(tree, each) for each in lacking)
+            lacking = [each for each in pages if each.data and not each.is_in_place]
+            if not lacking:
+                continue
+            if await self._client.get(key) != current.value:
+                return False  # its pages have changed with it
+            await gather_all(self._put_page(tree, each) for each in lacking)
+        return True
 
     async def register(self, key: bytes, current: Record) -> None:
         """Points the registry to `key`. With a wrong entry, the sweeper would delete the pages."""
         tree = self._tree(key, current.value)
+        if tree.database not in self._saved.databases:
+            return  # the repair has written no page there
         name = key.removeprefix(tree.database)
 
         async def correct(txn: AsyncTransaction[bytes]) -> None:
-            if collection_id_in(await txn.get(key) or b"") == tree.id:
+            root = await txn.get(key)
+            if root is not None and collection_id_in(root) == tree.id:
                 txn.put(tree.entry_key, name)
 
         if await self._client.get(tree.entry_key) != name:
@@ -143,15 +261,19 @@ class Collections:
         is_whole = True
         async for pages in self._pages(old):
             found = {new.page_key(each.number): each.data for each in pages if each.data}
-            is_whole &= len(found) == len(pages)  # a gateway may have changed one meanwhile
+            if len(found) < len(pages):
+                is_whole = False  # a gateway has changed a page that only the cluster had
             await self._client.put_many(found)
 
         async def commit(txn: AsyncTransaction[bytes]) -> bool:
             # Even without the root, the entry is needed: it leads the sweeper to the pages.
             txn.put(new.entry_key, row.key.removeprefix(new.database))
-            if not is_whole or (await txn.get_many_records([row.key])).get(row.key) != current:
+            if not is_whole:
                 return False
-            txn.put(row.key, new.value, ttl=row.ttl_ms / 1000 or None)
+            records = await txn.get_many_records([row.key])
+            if records.get(row.key) != current:
+                return False
+            txn.put(row.key, new.value, ttl=row.ttl_ms / 1000 if row.ttl_ms else None)
             return True
 
         return await self._client.run(commit)
@@ -165,9 +287,7 @@ class Collections:
         yield [Row(tree.entry_key, key.removeprefix(tree.database))]
 
     def _tree(self, key: bytes, value: bytes) -> _Tree:
-        known = (each for each in self._saved.databases if key.startswith(each))
-        database = max(known, key=len, default=database_of(key))
-        return _Tree(value, database, collection_id_in(value))
+        return _Tree(value, self._databases.of(key), collection_id_in(value))
 
     async def _with_unused_id(self, tree: _Tree) -> _Tree:
         """Returns `tree` under an id whose pages no root uses, and no sweeper deletes.
@@ -183,7 +303,9 @@ class Collections:
         return tree
 
     async def _is_in_use(self, tree: _Tree) -> bool:
-        if self._roots.get(tree.entry_key) or await self._client.get(tree.entry_key) is not None:
+        if self._roots.get(tree.entry_key) is not None:
+            return True
+        if await self._client.get(tree.entry_key) is not None:
             return True
         lists = self._client.scan_keys(prefix=tree.database + layout.GARBAGE + tree.id, limit=1)
         return bool([key async for key in lists])
@@ -202,9 +324,12 @@ class Collections:
         pages = []
         for number, checksum in links:
             key = tree.page_key(number)
-            versions = (each.value for each in (found.get(key), self._saved.table.get(key)) if each)
-            data = next((each for each in versions if xxh3_64_intdigest(each) == checksum), None)
-            pages.append(_Page(number, data, found.get(key)))
+            current = found.get(key)
+            data = None
+            for version in (current, self._saved.table.get(key)):
+                if version is not None and xxh3_64_intdigest(version.value) == checksum:
+                    data = version.value
+            pages.append(_Page(number, data, current))
         return pages
 
     async def _put_page(self, tree: _Tree, page: _Page) -> None:

@@ -10,13 +10,24 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from typing import NamedTuple
 
 from kvstore import AsyncClient, Change, ChangeKind, HistoryGone, PermissionDenied, Unavailable
 from kvstore.client.admin.changed_keys import ChangedKeys, require_watchable
 from kvstore.client.outcomes import gather_all
 from kvstore.cluster.errors import WATCHES_DISABLED
-from kvstore.datatools.archive.repair.saved import SavedKeys
+from kvstore.datatools.archive.repair.saved import SavedKeys, Timing
 from kvstore.datatools.archive.table import BackupTable, backup_table
+
+
+class Absence(NamedTuple):
+    """What has become of some keys that the cluster lacked."""
+
+    lost: list[bytes]
+    """The keys that no program is known to have written since the recovery."""
+    written: int
+    """The number of keys that a program, or another repair, has put in the meantime."""
+    deleted: int
 
 
 class LaterKeys:
@@ -27,9 +38,26 @@ class LaterKeys:
     ) -> None:
         self.unknown: set[int] = set()
         """The partitions whose history was needed, and does not reach back to the recovery."""
-        self._client, self._saved, self._keys, self._stack = client, saved, keys, stack
+        self._client = client
+        self._saved = saved
+        self._keys = keys
+        self._stack = stack
         self._watches: dict[int, ChangedKeys] = {}
         self._disk_problem: Exception | None = None
+
+    @property
+    def has_history(self) -> bool:
+        """Whether `explain` has left out every key that was deleted since the recovery."""
+        return self._saved.timing is Timing.BEFORE_RECOVERY and not self.unknown
+
+    async def explain(self, absent: Collection[bytes]) -> Absence:
+        """Tells the lost keys among the backup's `absent` keys from those that were written."""
+        if self._saved.timing is not Timing.BEFORE_RECOVERY:
+            return Absence(list(absent), written=0, deleted=0)
+        changed = await self.among(absent)
+        present = await self._client.get_many(sorted(changed))
+        lost = [key for key in absent if key not in changed]
+        return Absence(lost, written=len(present), deleted=len(changed) - len(present))
 
     async def among(self, keys: Collection[bytes]) -> set[bytes]:
         """Returns which of `keys` were written between the recovery and this call."""
@@ -52,7 +80,8 @@ class LaterKeys:
         try:
             if partition not in self._watches:
                 await require_watchable(self._client, b"")
-                watch = self._watches[partition] = ChangedKeys(self._client, b"", self._note)
+                watch = ChangedKeys(self._client, b"", self._note)
+                self._watches[partition] = watch
                 self._stack.enter_context(closing(watch))
                 await watch.start({partition: recovery})
             await self._watches[partition].catch_up({partition: revision})

@@ -21,12 +21,16 @@ def times_before_losses(timeline: Timeline, recovery_index: int) -> list[int]:
         if increment.interruption is None or not increment.begins_chain:
             continue
         cause, since_ms = increment.interruption
-        mark, earlier = read_mark(timeline.store, increment), recovery
-        recovery = recovery if mark is None else mark.recovery
-        # A chain that has ended for another reason may hide a recovery in its gap.
-        is_recovered = cause is Cause.RECOVERY or earlier not in (None, recovery)
+        is_recovered = cause is Cause.RECOVERY
+        mark = read_mark(timeline.store, increment)
+        if mark is not None:
+            if recovery is not None and recovery != mark.recovery:
+                is_recovered = True  # in the gap of a chain that has ended for another reason
+            recovery = mark.recovery
         if cause is Cause.ROLLBACK or is_recovered:
             if not is_rolled_back:
                 times_ms.append(since_ms)
             is_rolled_back = cause is Cause.ROLLBACK
-    return times_ms[::-1] if is_rolled_back or recovery == recovery_index else []
+    if is_rolled_back or recovery == recovery_index:
+        return times_ms[::-1]
+    return []
