@@ -44,11 +44,14 @@ class Drill:
     """The sites and services of one drill. Call `set_up`, and finally `close`."""
 
     def __init__(self, folder: Path, seed: int) -> None:
+        self.seed = seed
         self.random = Random(seed)
         self.shell = Shell(folder)
         self.app = Application(Random(f"application {seed}"))
         self.ledger = self.app.ledger
         self.archive = "archive"
+        self.interval = "1s"
+        """The `--interval` of the continuous backup."""
         self.backup: Job | None = None
         self.mirror: Job | None = None
         self.main: Site
@@ -109,7 +112,8 @@ class Drill:
         self.stop_backup()
         if in_new_directory:
             self.archive = f"archive{next(self._numbers)}"
-        line = f"backup --continuous {self.archive} {site.flags} --token-file backup.token"
+        login = f"{site.flags} --token-file backup.token"
+        line = f"backup --continuous {self.archive} --interval={self.interval} {login}"
         self.backup = self.shell.start(line)
 
     def stop_backup(self) -> None:
@@ -182,7 +186,7 @@ class Drill:
 
     def _flags_of_backup(self) -> str:
         assert self.backup is not None
-        return shlex.join(shlex.split(self.backup.line)[3:])
+        return shlex.join(shlex.split(self.backup.line)[4:])
 
     def _has_recorded_users(self) -> bool:
         files = sorted((self.shell.folder / self.archive).glob("users/*.users"))

@@ -10,7 +10,7 @@ from datetime import datetime
 from tests.drills.commands import TIMEOUT_S
 from tests.drills.drill import Drill
 from tests.drills.ledger import REDIS, UNREADABLE, State, require_equal, require_one_of
-from tests.drills.repairs import Loss, Source, repair
+from tests.drills.repairs import BackupStop, Loss, Source, repair, vary_backup
 from tests.drills.site import Site
 from tests.support.waiting import block_until
 
@@ -27,12 +27,18 @@ def _ordinary_day(drill: Drill) -> State:
     return saved
 
 
-def _doomed_work(drill: Drill) -> None:
-    """Makes writes that only the backup and the standby will keep."""
+def _doomed_work(drill: Drill, stop: BackupStop) -> State:
+    """Makes writes that the cluster will lose. Returns the state that the backup has then."""
     drill.app.work()
     drill.app.leave_traces()
     drill.await_copies()
     drill.end_coverage()
+    recorded = drill.ledger.state
+    if stop in (BackupStop.BEFORE_LOSS, BackupStop.AT_LOSS):
+        drill.stop_backup()
+    if stop is BackupStop.BEFORE_LOSS:
+        drill.app.work()
+    return recorded
 
 
 def _listed(plan: str, effect: str) -> set[int]:
@@ -51,32 +57,40 @@ def _recover(drill: Drill, what: str) -> None:
     drill.stop_mirror()
     if not keeps_tokens:
         drill.issue_tokens()
-        drill.start_backup(drill.main)
+        if drill.backup is not None:
+            drill.start_backup(drill.main)
     drill.start_application(drill.main)
 
 
-def _repair_and_protect(drill: Drill, loss: Loss) -> None:
+def _repair_and_protect(drill: Drill, loss: Loss, stop: BackupStop) -> None:
     drill.app.work()
-    if loss.source is Source.ARCHIVE:
+    if loss.source is Source.ARCHIVE and drill.backup is not None:
         drill.await_copies()
+        drill.end_coverage()
+        if stop is BackupStop.AFTER_RECOVERY:
+            drill.stop_backup()
+        drill.app.work()  # so that the backup's newest state has keys which are deleted now
     if loss.partitions:
         repair(drill, loss)
+    if drill.backup is None:
+        drill.start_backup(drill.main)
     drill.start_mirror(overwrite=True)
     drill.finish()
 
 
 def lose_majority(drill: Drill, source: Source, *, nodes: int) -> None:
     """One node survives, which has missed the last writes. Of four nodes, it lacks a partition."""
+    stop = vary_backup(drill, source)
     drill.set_up(nodes)
     site, shell, ledger = drill.main, drill.shell, drill.ledger
     in_file, survivor = _ordinary_day(drill), drill.random.choice(site.nodes)
     block_until(lambda: shell.start(f"scrub {site.flags}").wait().code == 0, within_s=TIMEOUT_S)
     site.cluster.stop(survivor)
     survived = ledger.state
-    _doomed_work(drill)
+    recorded = _doomed_work(drill, stop)
     site.lost = [node for node in site.nodes if node != survivor]
     site.kill(*site.lost)
-    saved, lost_s = in_file if source is Source.FILE else ledger.state, time.time()
+    saved, lost_s = in_file if source is Source.FILE else recorded, time.time()
 
     site.cluster.start(survivor, wait=False)
     lost = f"--lost {','.join(site.lost)}"
@@ -95,8 +109,9 @@ def lose_majority(drill: Drill, source: Source, *, nodes: int) -> None:
         site.cluster.add()
     status = f"rebalance status {site.flags}"
     block_until(lambda: shell.start(status).has_ended(TIMEOUT_S) and _is_settled(drill), "settled")
-    partitions = empty if empty and source is not Source.STANDBY else empty | at_risk
-    _repair_and_protect(drill, Loss(lost_s, partitions, source, saved))
+    is_saved_newer = source is not Source.FILE
+    partitions = empty if empty and not is_saved_newer else empty | at_risk
+    _repair_and_protect(drill, Loss(lost_s, partitions, source, saved, is_saved_newer), stop)
 
 
 def _is_settled(drill: Drill) -> bool:
@@ -107,6 +122,7 @@ def _is_settled(drill: Drill) -> bool:
 
 def roll_back(drill: Drill, source: Source) -> None:
     """All volumes are put back to a copy that lacks the last writes."""
+    stop = vary_backup(drill, source)
     drill.set_up(drill.random.choice((1, 1, 3)))
     site, ledger = drill.main, drill.ledger
     volumes, copies = site.cluster.data_dir, drill.shell.folder / "copies"
@@ -117,9 +133,9 @@ def roll_back(drill: Drill, source: Source) -> None:
     copied = ledger.entries[-1]
     site.cluster.up()
     drill.change_users(site)
-    _doomed_work(drill)
+    saved = _doomed_work(drill, stop)
     drill.shell.run(f"backup nightly.backup --force {site.flags}")
-    saved, lost_s = ledger.state, time.time()
+    lost_s = time.time()
     drill.app.stop()
     drill.stop_mirror()
     site.kill()
@@ -132,7 +148,7 @@ def roll_back(drill: Drill, source: Source) -> None:
     require_equal(drill.app.read(), copied.state, "after the recovery")
     assert site.guests(drill.shell) == copied.users
     ledger.continue_from(copied.state, copied.users)
-    _repair_and_protect(drill, Loss(lost_s, set(range(site.partitions)), source, saved))
+    _repair_and_protect(drill, Loss(lost_s, set(range(site.partitions)), source, saved), stop)
 
 
 def lose_all_nodes(drill: Drill, source: Source) -> None:
