@@ -67,9 +67,11 @@ async def test_a_listing_waits_for_the_next_turn_only_while_the_read_budget_is_s
     node.budget.left = 0
     node.call(READ)
     node.call(listing)
+    node.now_s += 0.001
+    node.call(READ)  # does not overtake the listing, although the turn has room
     assert node.started == [listing, READ]
     await asyncio.sleep(0)
-    assert node.started == [listing, READ, listing]
+    assert node.started == [listing, READ, listing, READ]
 
 
 @pytest.mark.parametrize("listing", LISTINGS)
@@ -114,7 +116,7 @@ async def test_a_late_tick_lowers_the_limit_even_if_its_turn_was_not_full(lag_s)
 
 async def test_cancelled_calls_take_no_room_in_the_next_turn():
     node = Node()
-    cancelled = [node.call(size=1 << 20) for _ in range(4)]
+    cancelled = [node.call(sections=2 * FIRST_LIMIT) for _ in range(4)]
     for each in cancelled:
         each.cancel()
     await asyncio.sleep(0)  # in this turn, one of them is not withdrawn yet
