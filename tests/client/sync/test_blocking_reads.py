@@ -207,6 +207,29 @@ def test_the_keys_that_do_not_fit_into_a_response_are_read_again(background, kv,
     assert sent
 
 
+@pytest.mark.parametrize("damage", ["a section is missing", "a result has more bytes"])
+def test_a_malformed_response_is_left_to_the_event_loop(background, kv, sent, damage):
+    async def malformed(node, request, _context):
+        response = node.honest(request)
+        if damage == "a section is missing":
+            del response.results[-1]
+        else:
+            records = len(decode_records(response.results[0])) * [None]
+            response.results[0] = encode_optional_list(records) + b"?"
+        return response
+
+    for node in background.cluster.nodes.values():
+        node.faults.append(malformed)
+    assert READS["get_many"](kv)
+    assert sent
+
+
+def test_a_request_that_is_too_large_for_the_thread_is_left_to_the_event_loop(kv, sent):
+    absent = [b"{one partition}%4000d" % number for number in range(50)]
+    assert kv.get_many([*ROWS, *absent]) == ROWS
+    assert not sent
+
+
 @each_read
 def test_a_hung_leader_holds_up_the_calling_thread_only_once(
     background, connect, is_right, sent, monkeypatch

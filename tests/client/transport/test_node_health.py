@@ -116,3 +116,70 @@ def test_a_call_is_overdue_at_four_times_the_usual_latency_within_bounds(took_s,
     Story([("record_response", "h:1", pace, took_s, True)])
     pace.record_end(took_s)
     assert pace.overdue_s == pytest.approx(overdue_s)
+
+
+def test_a_useless_hint_does_not_hide_the_hints_after_it():
+    health = Story([TWO_LEADS]).health
+    assert health.learn_leaders({2: 1, 0: 2, 1: 3}) == [1]
+    assert health.leader_of(1) == 3
+
+
+def test_the_usual_latency_follows_the_calls():
+    pace = Pace()
+    for took_s in (0.4, 0.1):
+        for _ in range(100):
+            pace.record_end(took_s)
+        assert pace.usual_s == pytest.approx(took_s, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("events", "may_be_slow", "expected"),
+    [
+        ([], False, 1),
+        ([LAGS], False, 2),
+        ([FAILS], False, 2),
+        ([("unreachable", "h:1")], False, 2),
+        ([CRAWLS], True, 2),
+        ([CRAWLS, ("unreachable", "h:2")], True, 1),
+        ([CRAWLS, ("unreachable", "h:2")], False, None),
+    ],
+)
+def test_which_replica_gets_the_hedge_of_a_read(events, may_be_slow, expected):
+    assert Story(events).health.other_reader(0, [3], may_be_slow=may_be_slow) == expected
+
+
+@pytest.mark.parametrize(("down", "expected"), [(["h:2"], True), (["h:2", "h:3"], False)])
+def test_a_partition_has_readers_while_one_replica_is_usable(down, expected):
+    assert Story([LAGS, ("unreachable", *down)]).health.has_readers(0) == expected
+
+
+@pytest.mark.parametrize(
+    ("report", "ends"),
+    [
+        (("h:1", 0, False), 1),
+        (("h:1", 300, False), 1),
+        (("h:1", 900, True), 0),
+        (("h:2", 0, False), 0),
+    ],
+)
+def test_only_the_overloaded_node_itself_ends_its_overload(report, ends):
+    health, calls = Story([]).health, []
+    health.on_overload_end = lambda: calls.append(health.overloaded())
+    health.record_delay("h:2", 300, False)
+    health.record_delay("h:1", 900, True)
+    health.record_delay(*report)
+    assert calls == ends * [{}]
+
+
+def test_a_delay_counts_for_its_node_and_an_overload_for_all_until_the_report_lapses():
+    story = Story([("record_delay", "h:1", 900, True), ("wait", 10)])
+    health = story.health
+    health.record_delay("h:2", 300, False)
+    assert [health.delay_s(each) for each in ("", "h:2", "h:3")] == [0.9, 0.9, 0.9]
+    assert (health.note("h:1"), health.note("h:2")) == (
+        ", overloaded",
+        ", in an overloaded cluster",
+    )
+    story.wait(6)
+    assert [health.delay_s(each) for each in ("", "h:2", "h:3")] == [0.3, 0.3, 0]
+    assert (health.delay_s(), health.note("h:1")) == (0.3, "")

@@ -13,9 +13,9 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.status import Code
 from kvstore.proof.workloads.mixed.grpc_caller import GrpcCaller
 from kvstore.security.access import Role
-from tests.simulation.snapshots.test_views import make_users
 from tests.simulation.stage import a_stage, key_in
 from tests.simulation.test_transaction_races import has_step
+from tests.simulation.users import make_users
 
 SEAT, CLOSED = key_in(0, "seat/"), key_in(3, "closed/")
 """The partition of SEAT prepares, and that of CLOSED decides."""
@@ -120,6 +120,18 @@ def test_a_block_whose_read_is_outdated_gets_a_conflict_instead_of_a_rejection(s
 
     with pytest.raises(TransactionConflict):
         stage.result(booking)
+
+
+def test_a_rejection_after_a_compared_key_has_changed_leads_to_the_other_branch(stage):
+    caller, other = stage.program(), stage.program()
+    other.run(other.kv.put(CLOSED, "no"))
+    call = caller.kv.transaction([Compare.value(CLOSED, "==", "no")], [WRITES[ConditionFailed]])
+    booking = caller.start_until(call, has_step(OperationKind.PREPARE))
+    other.run(other.kv.put(CLOSED, "yes"))
+    other.run(other.kv.put(SEAT, "taken"))
+    caller.release()
+
+    assert not stage.result(booking)
 
 
 @pytest.mark.parametrize("piece_keys", [pieces.PIECE_KEYS, 1], ids=["small", "large"])
