@@ -4,19 +4,30 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
+from itertools import islice
 from random import Random
 
 import pytest
 
-from kvstore import Client, ClientClosed, Codec, KVStoreError, ScanExpired, Unavailable
+from kvstore import (
+    Client,
+    ClientClosed,
+    Codec,
+    InvalidArgument,
+    KVStoreError,
+    ScanExpired,
+    Unavailable,
+)
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import decode_records
 from kvstore.client.sync import blocking_reads, direct
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from kvstore.cluster.levels import LEVEL
 from kvstore.codec.byteslist import encode_optional_list
+from kvstore.codec.tokens import decode_cursor, encode_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.blocking import BlockingConnection
 from tests.client.fake_cluster import every_section, hang
@@ -164,6 +175,49 @@ def test_a_read_advances_the_session(connect, is_right, sent):
     assert [*map(reader.index_of, ROWS)] == [*map(writer.index_of, ROWS)]
 
 
+@pytest.mark.parametrize("locks", [b"01", b"89"])
+@pytest.mark.parametrize(("step", "is_in_thread"), [(2, True), (100, True), (100, False)])
+def test_a_listing_continues_after_its_last_entry_and_knows_whether_more_follow(
+    kv, sent, monkeypatch, locks, step, is_in_thread
+):
+    monkeypatch.setattr("kvstore.client.sync.background.SCAN_STEP", step)
+    monkeypatch.setattr("kvstore.client.scan.scan.is_lock_record", lambda _, value: value in locks)
+    rows = [(key, int(value)) for key, value in ROWS.items() if value not in locks]
+    if not is_in_thread:
+        kv._reads._try_claim_sockets = lambda _now_s: False
+    sent.clear()
+    kv = kv.with_codec(Codec.JSON)  # which skips locks
+    for limit in (None, 0, 1, 4, 8, 10, 11):
+        for taken in (1, 3, 99):
+            scan = kv.scan(prefix="row/", limit=limit)
+            first = list(islice(scan, taken))
+            assert first == rows[:limit][:taken]
+            cursor = scan.next_cursor()
+            rest = [] if cursor is None else list(kv.scan(prefix="row/", cursor=cursor))
+            assert (first + rest, cursor is None) == (rows, not rest), (limit, taken)
+            assert first + list(scan) == rows[:limit]
+    assert bool(sent) == is_in_thread
+
+
+def test_a_cursor_of_another_cluster_is_refused(kv):
+    scan = kv.scan(prefix="row/", limit=1)
+    list(scan)
+    foreign = encode_cursor(replace(decode_cursor(scan.cursor), cluster_id="another"))
+    with pytest.raises(InvalidArgument, match="cluster another"):
+        list(kv.scan(prefix="row/", cursor=foreign))
+
+
+def test_a_pinned_cursor_does_not_continue_in_the_present_keys(kv, sent):
+    scan = kv.scan(prefix="row/", limit=1)
+    list(scan)
+    sent.clear()
+    revisions = dict.fromkeys(range(4), 1)
+    pinned = encode_cursor(replace(decode_cursor(scan.cursor), view=7, revisions=revisions))
+    with suppress(ScanExpired):  # if the nodes keep track of views
+        list(kv.scan(prefix="row/", cursor=pinned))
+    assert not sent
+
+
 def test_a_scan_reads_nothing_until_it_is_iterated(kv, sent):
     scan, unused = kv.scan_keys(prefix="late/"), kv.scan()
     unused.close()
@@ -193,6 +247,21 @@ def test_a_read_is_repeated_on_the_event_loop_after_a_refusal(background, kv, is
         node.faults.append(every_section(kv_pb2.SECTION_STATUS_UNAVAILABLE))
     assert is_right(kv)
     assert sent
+
+
+def test_a_refused_partition_beside_served_ones_does_not_count_as_empty(background, connect, sent):
+    async def refuse_first(node, request, _context):
+        response = node.honest(request)
+        response.statuses[0] = kv_pb2.SECTION_STATUS_UNAVAILABLE
+        response.results[0] = encode_optional_list(len(ROWS) * [None])
+        return response
+
+    leader = background.cluster.lead_all(1)
+    kv = connect()
+    sent.clear()
+    leader.faults.append(refuse_first)
+    assert READS["get_many"](kv)
+    assert len(sent) == 1
 
 
 def test_the_keys_that_do_not_fit_into_a_response_are_read_again(background, kv, sent):

@@ -2,8 +2,9 @@
 
 import pytest
 
-from kvstore import HistoryGone, InvalidArgument, PermissionDenied
-from tests.datatools.history.model import ModelStream
+from kvstore import ChangeKind, HistoryGone, InvalidArgument, PermissionDenied
+from kvstore.datatools.archive.names import Cause
+from tests.datatools.history.model import STEP_MS, STEP_S, ModelStream
 
 GOOD = {b"changed": b"good", b"deleted": b"good"}
 RACES = {
@@ -56,6 +57,38 @@ def test_an_undo_that_cannot_see_the_later_writes_says_so(
         write_unseen()
     finished = undo(mistake_ms, mistake_ms, yes=not is_during_question)
     assert finished.err.count("a key that was put and deleted again") == 1
+
+
+def test_an_undo_that_has_seen_all_later_writes_does_not_warn(undo, mistake_ms):
+    finished = undo(mistake_ms, mistake_ms)
+    assert (finished.code, "put and deleted again" in finished.err) == (0, False)
+
+
+def test_a_key_that_was_put_and_deleted_after_a_gap_stays_deleted(empty_model, undo, mistake_ms):
+    empty_model.mark(Cause.HISTORY)
+    empty_model.base()
+    empty_model.put(b"deleted", b"again")
+    empty_model.delete(b"deleted")
+    empty_model.mark()
+    assert (undo(mistake_ms, mistake_ms).code, empty_model.commits) == (6, 0)
+
+
+@pytest.mark.parametrize("is_in_backup", [False, True])
+def test_neither_an_expiry_nor_a_repeated_row_is_a_later_write(empty_model, undo, is_in_backup):
+    model = empty_model
+    model.put(b"key", b"good")
+    model.base()
+    model.put(b"key", b"bad", ttl=2.5 * STEP_S)
+    at = model.mark()
+    model.dirty.add(b"key")  # an increment may repeat a key that has not changed
+    model.mark()
+    if is_in_backup:
+        model.mark()
+    else:
+        model.stop_backup()
+        model.time_ms += STEP_MS
+        model._write(ChangeKind.EXPIRY, b"key")
+    assert (undo(at, at).code, model.values()) == (0, {b"key": b"good"})
 
 
 def test_an_undo_that_the_cluster_refuses_as_too_large_is_not_called_done(

@@ -1,0 +1,51 @@
+"""What a cluster tells about its promotions and its other keys, to users with few rights too."""
+
+import pytest
+
+from kvstore.datatools.mirror import lineage
+from kvstore.security.access import Role
+from tests.simulation.stage import a_stage
+from tests.simulation.users import make_users
+
+OWNER = Role("owner", read=(b"",), write=(b"",))
+TENANT = Role("tenant", read=(b"b/",), write=(b"b/",))
+READER = Role("reader", read=(b"",))
+
+
+@pytest.fixture
+def programs():
+    with a_stage(auth="on") as stage:
+        roles = OWNER, TENANT, READER
+        yield dict(zip(roles, map(stage.program, make_users(stage, *roles)), strict=True))
+
+
+def test_a_promotion_covers_longer_prefixes_and_is_unknown_to_who_may_not_write(programs):
+    def ask(question, role, prefix, source="c1"):
+        return programs[role].run(question(programs[role].kv, prefix, source))
+
+    ask(lineage.record_promotion, OWNER, b"b/")
+    promoted_ms = ask(lineage.promotion_ms, OWNER, b"b/")
+    assert promoted_ms > 0
+    assert ask(lineage.promotion_ms, TENANT, b"b/longer") == promoted_ms
+    assert (
+        ask(lineage.promotion_ms, OWNER, b"b/", "c2") == ask(lineage.promotion_ms, OWNER, b"") == 0
+    )
+    assert ask(lineage.promotion_ms, READER, b"b/") is None
+    assert ask(lineage.promotion_ms, TENANT, b"a/") is None
+    parts = [ask(lineage.has_promoted_part, OWNER, each) for each in (b"", b"b", b"b/", b"a")]
+    assert parts == [True, True, False, False]
+    assert not ask(lineage.has_promoted_part, READER, b"")
+
+
+@pytest.mark.parametrize("other", [b"a", b"c"])
+def test_other_keys_are_found_on_either_side_of_a_prefix(programs, other):
+    def has_other_keys(role, within=b""):
+        return programs[role].run(lineage.has_other_keys(programs[role].kv, b"b/", within))
+
+    owner = programs[OWNER]
+    owner.run(owner.kv.put("b/1", ""))
+    assert not has_other_keys(OWNER)
+    owner.run(owner.kv.put(other, ""))
+    found = has_other_keys(OWNER), has_other_keys(OWNER, b"b"), has_other_keys(TENANT)
+    owner.run(owner.kv.delete(other))
+    assert found == (True, False, False)
