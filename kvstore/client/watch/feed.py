@@ -334,8 +334,11 @@ class Feed:
                 responses = await self._poller.poll(
                     replica, positions, ranges, WAIT_MS, is_throttled=long_poll.is_throttled
                 )
-            except KVStoreError:
+            except KVStoreError as problem:
+                forbidden = await self._forbidden_subscriptions(problem)
                 del self._long_polls[replica]
+                for each in forbidden:
+                    self._fail(each, PermissionDenied("the user may not read the watched keys"))
                 self._on_shared_poll_refused(positions)
                 return
             long_poll.record_finish()
@@ -369,6 +372,21 @@ class Feed:
                 self._may_read_gaps = (await fetch_rights(self._core)).reads.has_all_keys
             if not self._may_read_gaps and self.subscribers.ranges_max == RANGES_MAX:
                 raise PermissionDenied("the user may not read the keys between the watched ones")
+
+    async def _forbidden_subscriptions(self, problem: KVStoreError) -> list[FeedSubscription]:
+        """Returns the subscriptions whose keys the user may no longer read, after a poll has failed
+        with `problem`. A node would log each further poll for them as the user's attempt."""
+        if not isinstance(problem, PermissionDenied):
+            return []
+        try:
+            reads = (await fetch_rights(self._core)).reads
+        except KVStoreError:
+            return []  # the next poll of each subscriber finds out
+        return [
+            subscription
+            for subscriber, subscription in self._subscriptions.items()
+            if not all(reads.has_range(*each) for each in subscriber.ranges)
+        ]
 
     def _leads_all(self, replica: ReplicaId, partitions: Mapping[int, int]) -> bool:
         """Returns whether `replica` is still the presumed leader of all `partitions`."""
