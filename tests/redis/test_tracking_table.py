@@ -37,10 +37,68 @@ def begin(table, tracker, *keys):
 def test_a_key_that_changes_while_it_is_read_is_invalidated_after_the_reply():
     table, sent = TrackingTable(LAYOUT, TableBudget()), []
     request = begin(table, a_tracker(table, sent.append), KEY)
-    table.invalidate({KEY: None})
+    table.invalidate([KEY])
     assert sent == []
     table.end(request)
     assert (sent, table.readers) == ([[b"key"]], {})
+
+
+def test_a_key_that_is_read_while_all_caches_are_emptied_is_invalidated_after_the_reply():
+    table, sent = TrackingTable(LAYOUT, TableBudget()), []
+    request = begin(table, a_tracker(table, sent.append), KEY)
+    table.invalidate_all()
+    table.end(request)
+    assert (sent, table.readers) == ([None, [b"key"]], {})
+
+
+def a_table_with_a_listener():
+    """Returns a table that watches database 0, and what its tracker of all prefixes is sent."""
+    table, sent = TrackingTable(LAYOUT, TableBudget()), []
+    table.readable = [LAYOUT.key_range(0)]
+    table.watched = set(table.readable)
+    a_tracker(table, sent.append, [b""])
+    return table, sent
+
+
+def commit(table, *requests):
+    table.begin_commit({KEY: requests})
+    table.end_commit({KEY: requests})
+
+
+def test_a_write_is_broadcast_once_and_after_its_reply():
+    table, sent = a_table_with_a_listener()
+    commit(table, write := begin(table, BYSTANDER))
+    assert sent == []
+    table.end(write)
+    assert sent == [[b"key"]]
+
+
+@pytest.mark.parametrize(
+    "overtake",
+    [
+        lambda table: table.invalidate([KEY]),
+        lambda table: table.invalidate_all(),
+        lambda table: commit(table, None),
+    ],
+    ids=["watch", "flush", "commit"],
+)
+def test_a_change_that_overtakes_a_write_is_broadcast_after_the_reply_too(overtake):
+    table, sent = a_table_with_a_listener()
+    commit(table, write := begin(table, BYSTANDER))
+    overtake(table)
+    sent.clear()
+    table.end(write)
+    assert sent == [[b"key"], [b"key"]]
+
+
+def test_a_write_whose_reply_is_overdue_is_broadcast_before_and_after_it():
+    table, sent = a_table_with_a_listener()
+    commit(table, write := begin(table, BYSTANDER))
+    table.announce_overdue()
+    table.announce_overdue()
+    assert sent == [[b"key"]]
+    table.end(write)
+    assert sent == [[b"key"], [b"key"]]
 
 
 def test_a_broadcast_is_repeated_after_any_reply_that_it_has_overtaken():
@@ -49,7 +107,7 @@ def test_a_broadcast_is_repeated_after_any_reply_that_it_has_overtaken():
     table.end(begin(table, BYSTANDER, KEY))
     assert sent == []
     request = begin(table, BYSTANDER, KEY)
-    table.invalidate({KEY: None})
+    table.invalidate([KEY])
     table.end(request)
     assert sent == [[b"key"]]
 
@@ -59,7 +117,7 @@ def test_a_write_that_commits_after_its_reply_invalidates_at_once():
     tracker = a_tracker(table, sent.append)
     table.end(begin(table, tracker, KEY))
     table.end(write := begin(table, tracker))
-    table.invalidate({KEY: write})
+    table.end_commit({KEY: [write]})
     assert sent == [[b"key"]]
 
 

@@ -106,8 +106,8 @@ class TransactionBuffer:
         """The keys that were read or written since `begin_job`."""
         self.tracked: ReadObserver | None = None
         """The request whose commands are running, if client tracking follows it."""
-        self._writers: dict[bytes, ReadObserver] = {}
-        """The keys that only one such request has written."""
+        self._writers: dict[bytes, dict[ReadObserver | None, None]] = {}
+        """The writers of each key that such a request has written. None stands for any other."""
         self.written_bytes = 0
         """The memory of the buffered values, including overwritten ones that are not freed yet."""
         self._undo: list[tuple[bytes, BufferedWrite | None]] = []
@@ -215,14 +215,19 @@ class TransactionBuffer:
                 f"the command or transaction writes more keys than the limit of {WRITTEN_KEYS_MAX};"
                 " nothing was applied. Split it into smaller ones"
             )
-        if self.tracked is not None and earlier is None:
-            self._writers[key] = self.tracked
-        elif key in self._writers and self._writers[key] is not self.tracked:
-            del self._writers[key]
+        if self.tracked is not None or key in self._writers:
+            self._note_writer(key, is_first=earlier is None)
         self._undo.append((key, earlier))
         self.touched[key] = None
         self.writes[key] = BufferedWrite(value, ttl_ms)
         self.written_bytes += len(value or b"")
+
+    def _note_writer(self, key: bytes, *, is_first: bool) -> None:
+        if is_first:
+            self._writers[key] = {}
+        elif key not in self._writers:
+            self._writers[key] = {None: None}
+        self._writers[key][self.tracked] = None
 
     def savepoint(self) -> Savepoint:
         """Returns a marker of the writes so far, for `roll_back` and `written_since`."""
@@ -297,7 +302,8 @@ class TransactionBuffer:
             if (observer := self.store.observer) is None:
                 await write
             else:
-                await observer.announce(write, {key: self._writers.get(key) for key in self.writes})
+                writers = {key: list(self._writers.get(key, [None])) for key in self.writes}
+                await observer.announce(write, writers)
         except KVStoreError as problem:
             if problem.outcome is Outcome.UNKNOWN:
                 self._tell_sweeper()

@@ -20,7 +20,7 @@ class WriteObserver(Protocol):
     """Invalidates the keys that a user writes. A writer is a ReadObserver, or None."""
 
     async def announce(self, write: Awaitable[WriteMarks], writers: Mapping[bytes, Any]) -> None:
-        """Awaits `write`. `writers` has its stored keys, each with its only writer."""
+        """Awaits `write`. `writers` has its stored keys, each with its distinct writers."""
 
     def announce_flush(self, writer: Any) -> None:
         """Invalidates all keys."""

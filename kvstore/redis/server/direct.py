@@ -53,7 +53,7 @@ async def run_direct(
         if store.observer is None:
             await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
         else:
-            await store.observer.announce(_put(store, key, stored, ttl_ms), {key: tracked})
+            await store.observer.announce(_put(store, key, stored, ttl_ms), {key: [tracked]})
     finally:  # a put that fails may still have taken effect
         store.sweep_plans[store.layout.database_prefix_of(key)].note_blind_write(key)
     store.recent.put(key, stored, ttl_ms)

@@ -176,12 +176,13 @@ class RedisSession:
 
     def end_request(self) -> None:
         """Tells client tracking that the running request has replied."""
-        if self.tracked is not None:
-            request, self.tracked = self.tracked, None
-            is_elsewhere = request.tracker is not self.tracker or request.tracker.options.redirect
-            if is_elsewhere and not all(request.expected.values()):
-                self.flush()  # before another connection invalidates what the reply holds
-            request.table.end(request)
+        request, self.tracked = self.tracked, None
+        if request is None:
+            return
+        is_elsewhere = request.tracker is not self.tracker or request.tracker.options.redirect
+        if is_elsewhere and request.may_invalidate:
+            self.flush()  # the reply must leave before an invalidation on another connection
+        request.table.end(request)
 
     def hold_script(self, call: CommandCall) -> None:
         """Keeps the script of an EVAL or EVALSHA from expiring while the connection is open.

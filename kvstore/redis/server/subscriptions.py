@@ -35,6 +35,7 @@ from kvstore.redis.notifications.channels import (
 )
 from kvstore.redis.notifications.setting import NotificationSetting
 from kvstore.redis.notifications.watches import WatchGroup, expired_in
+from kvstore.redis.tracking.options import INVALIDATIONS
 
 
 class ChannelSubscriber(Protocol):
@@ -80,6 +81,9 @@ class Subscriptions:
         Entering the context starts the watches that they need. It yields the current revision.
         A new subscriber gets the messages that are published after this revision.
         """
+        if all(_is_local(name, is_pattern=is_pattern) for name in names):
+            yield 0
+            return
         listens = any(_may_match_notifications(name, is_pattern=is_pattern) for name in names)
         self._subscribing_count += 1
         self._listening_count += listens
@@ -124,7 +128,7 @@ class Subscriptions:
     def count(self, channel: bytes) -> int:
         """Returns the number of subscriptions that match `channel`."""
         by_pattern = sum(len(self.patterns[each]) for each in self._patterns_of(channel))
-        return len(self.channels.get(channel, ())) + by_pattern
+        return len(self._subscribers_of(channel)) + by_pattern
 
     def channel_names(self, *, is_shard: bool) -> list[bytes]:
         """Returns the plain channels or the shard channels that have subscribers."""
@@ -136,6 +140,10 @@ class Subscriptions:
         """Waits for the watches to close. All subscriptions must have ended."""
         await self._expiries.aclose()
         await self._messages.aclose()
+
+    def _subscribers_of(self, channel: bytes) -> SubscriberRevisions:
+        """Returns the subscribers that get what is published to `channel`."""
+        return {} if channel == INVALIDATIONS else self.channels.get(channel, {})
 
     def _patterns_of(self, channel: bytes) -> list[bytes]:
         if channel.startswith(RESERVED):
@@ -150,9 +158,9 @@ class Subscriptions:
 
     def _update_watches(self) -> None:
         layout, setting = self._layout, self._setting
-        messages = (
-            [self._prefix] if self._subscribing_count or self.channels or self.patterns else []
-        )
+        has_channels = any(name != INVALIDATIONS for name in self.channels)
+        has_subscribers = bool(self._subscribing_count or has_channels or self.patterns)
+        messages = [self._prefix] if has_subscribers else []
         expiring = []
         if self._listening_count:
             messages += [layout.private_channel(each, EVENTS) for each in setting.flags]
@@ -167,6 +175,8 @@ class Subscriptions:
         """Disconnects all subscribers, or only those who may get notifications."""
         for table, is_pattern in ((self.channels, False), (self.patterns, True)):
             for name, subscribers in table.items():
+                if _is_local(name, is_pattern=is_pattern):
+                    continue
                 if not only_listeners or _may_match_notifications(name, is_pattern=is_pattern):
                     for subscriber in subscribers:
                         subscriber.drop(reason)
@@ -204,12 +214,17 @@ class Subscriptions:
     def _push(self, channel: bytes, message: bytes, revision: float) -> None:
         """Sends `message` to those who subscribed to `channel` before `revision`."""
         kind = b"smessage" if channel.startswith(SHARD) else b"message"
-        recipients = [(self.channels.get(channel, {}), [kind])]
+        recipients = [(self._subscribers_of(channel), [kind])]
         recipients += [(self.patterns[p], [b"pmessage", p]) for p in self._patterns_of(channel)]
         for subscribers, head in recipients:
             for subscriber, subscribed_at in subscribers.items():
                 if revision > subscribed_at:
                     subscriber.push(PushMessage([*head, channel.removeprefix(SHARD), message]))
+
+
+def _is_local(name: bytes, *, is_pattern: bool) -> bool:
+    """Returns whether a subscription needs neither a watch nor a permission of the cluster."""
+    return name == INVALIDATIONS and not is_pattern
 
 
 def _databases_of(name: bytes, *, is_pattern: bool) -> Counter[int]:

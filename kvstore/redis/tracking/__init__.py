@@ -1,4 +1,5 @@
 """CLIENT TRACKING: tells clients when the keys in their local caches have changed.
 
-A needless invalidation is harmless, and a missing one is not, so every doubt ends in one.
+A needless invalidation is harmless, but a missing or an early one is not. So every doubt ends in an
+invalidation after the reply (table.py).
 """

@@ -8,28 +8,31 @@ changes. Clients may cache only the keys of current watches, but no read waits f
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Iterable
 from contextlib import aclosing
 from typing import Final
 
-from kvstore import AsyncWatch, ChangeKind, KVStoreError, Outcome, PermissionDenied, Unauthenticated
+from kvstore import AsyncWatch, KVStoreError, Outcome, PermissionDenied, Unauthenticated
 from kvstore.client import gateway_hooks
 from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.observers import WriteMarks
 from kvstore.redis.core.store import UserStore
-from kvstore.redis.tracking.table import TableBudget, TrackedRequest, Tracker, TrackingTable, Writer
+from kvstore.redis.tracking.echoes import Echoes
+from kvstore.redis.tracking.table import (
+    KeyRange,
+    TableBudget,
+    TrackedRequest,
+    Tracker,
+    TrackingTable,
+    Writer,
+    Writers,
+)
 
 CHECK_S: Final = 1.0
 """How often a watch is checked, unless a quarter of the timeout is shorter."""
 _REFUSED_S: Final = 30.0
 """The pause after a watch was refused, which the audit log shows as the user's attempt."""
-_ECHO_WAIT_S: Final = 0.1
-"""How long a change waits for the response to a write of its key, whose echo it may be."""
-_ECHOES_MAX: Final = 4096
 _TAKEN_MAX: Final = 4096
-
-KeyRange = tuple[bytes, bytes]
 
 
 class UserTracking:
@@ -43,11 +46,11 @@ class UserTracking:
         """The databases in which trackers have read."""
         self._followers: dict[KeyRange, asyncio.Task[None]] = {}
         self._starting: set[asyncio.Future[None]] = set()
-        self._current: set[KeyRange] = set()
+        """A future for each new follower, until its first watch has started or failed."""
         self._tasks: set[asyncio.Task[None]] = set()
-        self._writing: dict[asyncio.Future[None], Mapping[bytes, Writer]] = {}
-        self._echoes: OrderedDict[tuple[bytes, int | str | None], bool] = OrderedDict()
-        """The changes that were announced at their commit, and that a watch has yet to report."""
+        self._echoes = Echoes()
+
+    # --- trackers and their requests
 
     async def prepare(self, databases: Iterable[int]) -> None:
         """Starts the watches of `databases`, and gives them a moment. Call `add` afterwards."""
@@ -77,7 +80,7 @@ class UserTracking:
 
     def begin(self, tracker: Tracker, read: list[bytes], declared: list[bytes]) -> TrackedRequest:
         """Registers a request that will `read` stored keys, and may read the `declared` ones."""
-        expected = {key: self._is_covered(key) for key in read + declared}
+        expected = {key: self.table.is_watched(key) for key in read + declared}
         request = TrackedRequest(self.table, tracker, expected, dict.fromkeys(read))
         self.table.begin(request)
         unwatched = {self._store.layout.database_of(key) for key in expected if not expected[key]}
@@ -86,33 +89,26 @@ class UserTracking:
             self._update_watches()
         return request
 
+    # --- the user's own writes
+
     def announce_flush(self, writer: Writer) -> None:
         """Invalidates all keys."""
         self.table.invalidate_all(writer)
 
-    async def announce(self, write: Awaitable[WriteMarks], writers: Mapping[bytes, Writer]) -> None:
-        """Awaits `write`, and invalidates its keys at once, unless it has certainly failed."""
-        done = asyncio.get_running_loop().create_future()
-        self._writing[done] = writers
+    async def announce(self, write: Awaitable[WriteMarks], writers: Writers) -> None:
+        """Awaits `write`, and invalidates its keys, unless it has certainly failed."""
+        self.table.begin_commit(writers)
         try:
-            marks = await write
+            with self._echoes.committing(writers):
+                marks = await write
         except KVStoreError as problem:
             if problem.outcome is Outcome.UNKNOWN:
-                self.table.invalidate(dict.fromkeys(writers))
+                self.table.invalidate(writers)
             raise
-        finally:
-            del self._writing[done]
-            done.set_result(None)
-        covered = {key: each for key, each in writers.items() if self._is_covered(key)}
-        for key in covered:
-            self._echoes[key, marks if isinstance(marks, str) else marks.get(key, 0)] = True
-            if len(self._echoes) > _ECHOES_MAX:
-                self._echoes.popitem(last=False)
-        self.table.invalidate(writers)
-        self.table.broadcast(covered)
+        self._echoes.expect(filter(self.table.is_watched, writers), marks)
+        self.table.end_commit(writers)
 
-    def _is_covered(self, key: bytes) -> bool:
-        return any(start <= key < end for start, end in self._current)
+    # --- watches
 
     def _start(self, job: Awaitable[None]) -> asyncio.Task[None]:
         task = asyncio.ensure_future(job)
@@ -123,10 +119,13 @@ class UserTracking:
     def _stop(self) -> None:
         for task in self._tasks:
             task.cancel()
-        self._store.observer, self._followers, self._databases = None, {}, set()
+        self._store.observer = None
+        self._followers = {}
+        self._databases = set()
         self._starting = set()
-        self._current.clear()
-        self._echoes.clear()
+        self.table.readable = []
+        self.table.watched.clear()
+        self._echoes.forget()
 
     async def _supervise(self) -> None:
         """Follows the user's rights. A tracker of prefixes may cache what any connection has read,
@@ -134,53 +133,71 @@ class UserTracking:
         while True:
             await asyncio.sleep(self._check_s)
             self._update_watches()
-            self.table.settle_missed(includes_broadcasts=len(self._current) < len(self._followers))
+            lacks_a_watch = len(self.table.watched) < len(self._followers)
+            self.table.settle_missed(includes_broadcasts=lacks_a_watch)
+            self.table.announce_overdue()
 
     def _update_watches(self) -> None:
+        """Follows exactly the readable parts of the databases that trackers need."""
         if self.table.prefixes:
             self._databases.update(range(DATABASES))
-        ranges = map(self._store.layout.key_range, sorted(self._databases))
-        wanted = dict.fromkeys(
-            part for each in ranges for part in self._store.rights.reads.parts_of(*each)
-        )
-        for keys in [each for each in self._followers if each not in wanted]:
+        wanted: list[KeyRange] = []
+        for database in sorted(self._databases):
+            wanted += self._store.rights.reads.parts_of(*self._store.layout.key_range(database))
+        self.table.readable = wanted
+        for keys in sorted(self._followers.keys() - wanted):
             self._followers.pop(keys).cancel()
             self._lose(keys)
         for keys in wanted:
             if keys not in self._followers:
-                self._starting.add(started := asyncio.get_running_loop().create_future())
-                started.add_done_callback(self._starting.discard)
-                self._followers[keys] = self._start(self._follow(keys, started))
+                self._start_follower(keys)
+
+    def _start_follower(self, keys: KeyRange) -> None:
+        first_try = asyncio.get_running_loop().create_future()
+        self._starting.add(first_try)
+        first_try.add_done_callback(self._starting.discard)
+        self._followers[keys] = self._start(self._follow(keys, first_try))
 
     def _lose(self, keys: KeyRange) -> None:
-        if keys in self._current:
-            self._current.remove(keys)
-            self._echoes.clear()  # after a rollback, revisions repeat
+        if keys in self.table.watched:
+            self.table.watched.remove(keys)
+            self._echoes.forget()  # after a rollback, revisions repeat
             self.table.invalidate_all()
 
-    async def _follow(self, keys: KeyRange, started: asyncio.Future[None]) -> None:
+    async def _follow(self, keys: KeyRange, first_try: asyncio.Future[None]) -> None:
+        """Watches `keys`, and starts again after each failure."""
         while True:
             pause_s = self._check_s
-            watch = self._store.client.watch(start=keys[0], end=keys[1], keys_only=True)
             try:
-                async with aclosing(watch), watch:  # closes it even if its start is cancelled
-                    self._current.add(keys)
-                    self.table.settle_missed(includes_broadcasts=True)
-                    started.cancel()
-                    async with asyncio.TaskGroup() as group:
-                        group.create_task(self._deliver(watch))
-                        await self._keep_checking(watch)
+                await self._watch(keys, first_try)
             except* (PermissionDenied, Unauthenticated):
                 pause_s = _REFUSED_S
             except* KVStoreError:
                 pass
             finally:
-                started.cancel()
-                if is_wanted := self._followers.get(keys) is asyncio.current_task():
+                _resolve(first_try)
+                if self._is_follower(keys):
                     self._lose(keys)
-            if not is_wanted:  # a TaskGroup that is ending with an error swallows a cancellation
+            # A TaskGroup that is ending with an error swallows a cancellation.
+            if not self._is_follower(keys):
                 return
             await asyncio.sleep(pause_s)
+
+    def _is_follower(self, keys: KeyRange) -> bool:
+        """Returns whether the current task is still the one that should watch `keys`."""
+        return self._followers.get(keys) is asyncio.current_task()
+
+    async def _watch(self, keys: KeyRange, first_try: asyncio.Future[None]) -> None:
+        """Delivers the changes of `keys` until their watch fails or falls behind."""
+        start, end = keys
+        watch = self._store.client.watch(start=start, end=end, keys_only=True)
+        async with aclosing(watch), watch:  # closes it even if its start is cancelled
+            self.table.watched.add(keys)
+            self.table.settle_missed(includes_broadcasts=True)
+            _resolve(first_try)
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._deliver(watch))
+                await self._keep_checking(watch)
 
     async def _keep_checking(self, watch: AsyncWatch[bytes]) -> None:
         """Raises once `watch` has been behind for the timeout. All watches are checked at the same
@@ -190,19 +207,15 @@ class UserTracking:
             await gateway_hooks.catch_up(watch)
 
     async def _deliver(self, watch: AsyncWatch[bytes]) -> None:
-        while changes := await watch.take(_TAKEN_MAX):
-            keys = {change.key for change in changes}
-            racing = [done for done, each in self._writing.items() if not keys.isdisjoint(each)]
-            if racing:
-                await asyncio.wait(racing, timeout=_ECHO_WAIT_S)
-            changed: dict[bytes, Writer] = {
-                change.key: None
-                for change in changes
-                if change.kind is ChangeKind.EXPIRY
-                or not (
-                    self._echoes.pop((change.key, change.revision), False)
-                    or self._echoes.pop((change.key, change.transaction), False)
-                )
-            }
-            self.table.invalidate(changed)
-            self.table.broadcast(changed)
+        while True:
+            changes = await watch.take(_TAKEN_MAX)
+            if not changes:  # the watch has closed
+                return
+            keys = await self._echoes.keys_changed_by_others(changes)
+            self.table.invalidate(keys)
+            self.table.broadcast(keys)
+
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

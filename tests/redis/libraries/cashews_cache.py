@@ -1,5 +1,7 @@
 """For each line of input, writes the line through one gateway, and reads it through the other
-until cashews serves it from its local cache. Usage: python cashews_cache.py READER_URL WRITER_URL
+until cashews serves it from its local cache. The reader has written the key before.
+
+Usage: python cashews_cache.py READER_URL WRITER_URL
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ async def main(urls: list[str]) -> None:
         return found == wanted and gateway.info("commandstats").get("cmdstat_get") == before
 
     while wanted := (await asyncio.to_thread(sys.stdin.readline)).strip():
+        await reader.set("key", "the reader's own")
         await writer.set("key", wanted)
         async with asyncio.timeout(200):
             while not await is_cached(wanted):

@@ -12,6 +12,8 @@ async function main() {
   const writer = await createClient({ url: writerUrl }).connect();
   const deadline = Date.now() + 200_000;
   for await (const wanted of readline.createInterface({ input: process.stdin })) {
+    await client.set("key", "the reader's own");
+    await client.get("key");
     await writer.set("key", wanted);
     for (;;) {
       const hits = cache.stats().hitCount;

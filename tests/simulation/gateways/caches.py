@@ -27,8 +27,10 @@ MODES = (
     "ON NOLOOP",
     "ON BCAST PREFIX s PREFIX l",
     "ON REDIRECT",
-    "ON BCAST REDIRECT",
 )
+WRITER_MODES = ("ON BCAST NOLOOP", "ON BCAST REDIRECT")
+LAST_WRITES = ("INCR s-last", "INCR s-last", "SET s-last {n}")
+"""A round ends with writes of one key that meet, and whose mistakes no later write hides."""
 READS = ("GET s{a}", "GET s{a}", "LLEN l{a}", "LINDEX l{a} 0")
 WRITES = (
     *("SET s{a} {n}", "SET s{a} {n} PX {ttl}", "INCR s{a}", "MSET s{a} {n} s{b} {n}", "DEL s{a}"),
@@ -108,6 +110,36 @@ class CachingClient:
         self.cache = {line: self.cache[line] for line in kept}
 
 
+class WriteCachingClient(CachingClient):
+    """Also caches what SET and INCR have written, when their replies arrive. With NOLOOP, it hears
+    nothing of its own writes. Otherwise it skips the key's next invalidation, as cashews does."""
+
+    def __init__(self, gateway, mode):
+        super().__init__(gateway, mode)
+        self._skipped = set()
+
+    async def write(self, line):
+        command, key, *rest = [*line.split(), ""]
+
+        def store(reply):
+            if "NOLOOP" in self.mode:
+                self._invalidate([key, *rest])
+            if command in ("SET", "INCR") and not str(reply).startswith("-"):
+                self.cache[f"GET {key}"] = rest[0] if command == "SET" else str(reply)
+                if "NOLOOP" not in self.mode:
+                    self._skipped.add(key)
+
+        self._connection.on_replies.append(store)
+        await self._connection.ask(line)
+
+    def _invalidate(self, names):
+        if names is None:
+            super()._invalidate(None)
+        else:
+            super()._invalidate(set(names) - self._skipped)
+            self._skipped.difference_update(names)
+
+
 def run_seed(seed):
     """Returns how many cached replies were judged, or raises Violation."""
     random = Random(seed)
@@ -115,6 +147,7 @@ def run_seed(seed):
         start = partial(Gateway, stage, timeout_s=TIMEOUT_S)
         witness, gateways = start(timeout_s=30), [start(), start(random.choice((0.001, 0.012)))]
         clients = [CachingClient(each, mode) for each in gateways for mode in MODES]
+        clients += [WriteCachingClient(each, mode) for each in gateways for mode in WRITER_MODES]
         for client in clients:
             client.gateway.program.run(client.connect())
         judged = 0
@@ -141,6 +174,8 @@ def _run_round(random, witness, clients, fault):
                 await client.write("FLUSHDB" if chance < 0.001 else draw(WRITES))
             else:
                 await client.read(draw(READS))
+        if isinstance(client, WriteCachingClient):
+            await client.write(draw(LAST_WRITES))
 
     async def write_natively():
         while not is_over:

@@ -102,7 +102,54 @@ def test_noloop_drops_only_the_echoes_of_own_writes(stage, options):
     writes = [other.start("INCR a"), gateway.start("INCR b")]
     client.ask("INCR b", "INCR a")
     assert all(map(stage.result, writes))
-    assert sorted(client.invalidated()) == ["a", "b"]
+    assert set(client.invalidated()) == {"a", "b"}
+
+
+def record_order(client, name, order):
+    """Appends `name` to `order` for the client's next reply, and for each of its invalidations."""
+    client.connection.on_replies.append(lambda _reply: order.append(f"{name} reply"))
+    client.connection.on_invalidation = lambda _names: order.append(f"{name} invalidation")
+
+
+@pytest.mark.parametrize("write", ["SET a 1", "INCR a", "MSET a 1 b 1 c 1"])
+def test_a_listener_hears_of_a_write_once_and_after_the_writers_reply(stage, write):
+    gateway, order = Gateway(stage), []
+    listener, writer = tracking(gateway, "BCAST"), Client(gateway, "PING")
+    record_order(listener, "listener's", order)
+    record_order(writer, "writer's", order)
+    writer.ask(write)
+    stage.wait(2)
+    assert order == ["writer's reply", "listener's invalidation"]
+
+
+@pytest.mark.parametrize("options", ["NOLOOP", "NOLOOP BCAST"])
+def test_writers_that_share_a_transaction_get_an_invalidation_after_their_replies(stage, options):
+    gateway, orders = Gateway(stage), [[], [], []]
+    clients = [tracking(gateway, options, "GET key") for _ in orders]
+    for client, order in zip(clients, orders, strict=True):
+        record_order(client, "own", order)
+        gateway.program.start(client.connection.ask("SETEX key 3600 value"))
+    stage.wait(0.3)
+    assert gateway.server.shared.statistics.transactions < len(clients)
+    assert [order[-1] for order in orders] == ["own invalidation"] * len(clients)
+
+
+def test_a_writer_hears_nothing_of_a_key_that_it_does_not_track(stage):
+    gateway = Gateway(stage)
+    client = tracking(gateway)
+    popping = gateway.start("BLPOP queue 0")
+    stage.wait(0.1)
+    client.ask("RPUSH queue job")
+    assert stage.result(popping) == ["queue", "job"]
+    assert client.invalidated() == []
+
+
+def test_a_writer_that_reads_no_replies_delays_an_invalidation_by_a_second_at_most(stage):
+    gateway = Gateway(stage)
+    listener, writer = tracking(gateway, "BCAST"), Client(gateway, "PING")
+    writer.connection.protocol.pause_writing()
+    gateway.program.start(writer.connection.ask("SET key 1"))
+    assert listener.invalidated(1.1) == ["key"]
 
 
 def test_client_caching_applies_to_one_command_or_one_transaction(stage):
@@ -144,6 +191,16 @@ def test_without_a_history_reads_succeed_and_are_invalidated_at_once():
             assert client.invalidated(0) == ["key"]
             assert ALL in broadcast.invalidated(1.1)
             stage.wait(6)
+
+
+def test_without_a_history_a_resp2_client_gets_its_invalidations():
+    with a_stage_for_gateways(partitions=2, history_s=0) as stage:
+        gateway = Gateway(stage)
+        listener = Client(gateway)
+        redirect = f"CLIENT TRACKING ON REDIRECT {listener.ask('CLIENT ID')}"
+        assert listener.ask("SUBSCRIBE __redis__:invalidate")[0] == "subscribe"
+        Client(gateway, redirect, "GET key")
+        assert listener.invalidated() == ["key"]
 
 
 @pytest.mark.parametrize("fault", [faults.lost_requests, faults.lost_responses])

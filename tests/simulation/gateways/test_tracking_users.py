@@ -66,6 +66,25 @@ def test_the_end_of_a_permission_empties_the_cache(site, loss):
     assert set(broadcast.invalidated()) == {ALL}
 
 
+def test_the_gateways_watch_is_not_logged_as_a_refusal_after_a_role_has_shrunk(site):
+    reader = site.gateway.log_in(site.shop, "CLIENT TRACKING ON", "GET shop:a")
+    site.wait(1.5)
+    site.manage(lambda users: users.set_role(Role("shop", read=(b"redis/0/other:",))))
+    assert reader.invalidated(40) == [ALL]
+    assert site.logged("ended")
+    assert site.logged("refused") == []
+
+
+def test_the_channel_of_invalidations_needs_no_permission(site):
+    listener = site.gateway.log_in(site.shop, "HELLO 2")
+    redirect = f"CLIENT TRACKING ON REDIRECT {listener.ask('CLIENT ID')}"
+    assert listener.ask("SUBSCRIBE __redis__:invalidate")[0] == "subscribe"
+    site.gateway.log_in(site.shop, redirect, "GET shop:a")
+    site.gateway.log_in(site.admin, "SET shop:a 1")
+    assert listener.invalidated() == ["shop:a"]
+    assert site.logged("refused") == []
+
+
 def test_tracking_goes_on_after_a_login_as_another_user(site):
     admin = site.gateway.log_in(site.admin)
     client = site.gateway.log_in(site.admin, "CLIENT TRACKING ON BCAST", f"AUTH {site.shop}")

@@ -11,7 +11,7 @@ from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.numbers import parse_database
 from kvstore.redis.core.replies import OK, PushMessage, RedisError, Reply, SetReply, syntax_error
 from kvstore.redis.server.session import RedisSession
-from kvstore.redis.tracking.options import FLAGS, combine_options, parse_options
+from kvstore.redis.tracking.options import FLAGS, INVALIDATIONS, combine_options, parse_options
 from kvstore.redis.tracking.table import BYSTANDER, Invalidation, Tracker
 
 group: Final = CommandGroup[RedisSession](
@@ -25,28 +25,48 @@ _DIFFERENCE: Final = (
 
 def begin_request(session: RedisSession, calls: list[CommandCall]) -> None:
     """Registers the keys that `calls` may read, and sets `session.tracked`."""
-    tracker, first = session.tracker or BYSTANDER, calls[0].command.name
-    has_exception, flags = tracker.has_exception, tracker.options.flags
+    tracker = session.tracker or BYSTANDER
+    first = calls[0].command.name
     if session.queued is not None and first not in ("EXEC", "DISCARD"):
         return
-    tracker.has_exception &= first == "MULTI" or first.startswith("CLIENT ")
     if session.queued is not None and first == "EXEC":
         calls = session.queued.calls
-    if b"optin" in flags:
-        is_tracked = has_exception or any(each.command.name == "CLIENT CACHING" for each in calls)
-    else:
-        is_tracked = not (has_exception and b"optout" in flags)
-    database, read, declared = session.database, list[bytes](), list[bytes]()
-    key_of, prefixes = session.user.store.layout.key, tuple(tracker.options.prefixes) or b""
-    for call in calls if is_tracked else ():
-        name = call.command.name
-        if name == "SELECT":
+    tracked_calls = calls if _tracks_reads(tracker, calls) else []
+    if first != "MULTI" and not first.startswith("CLIENT "):
+        tracker.has_exception = False
+    read, declared = _stored_keys(session, tracked_calls, tracker.options.prefixes)
+    session.tracked = session.user.tracking.begin(tracker, read, declared)
+
+
+def _tracks_reads(tracker: Tracker, calls: list[CommandCall]) -> bool:
+    """Returns whether OPTIN, OPTOUT and CLIENT CACHING let the client cache what `calls` read."""
+    if b"optin" in tracker.options.flags:
+        return tracker.has_exception or any(each.command.name == "CLIENT CACHING" for each in calls)
+    if b"optout" in tracker.options.flags:
+        return not tracker.has_exception
+    return True
+
+
+def _stored_keys(
+    session: RedisSession, calls: list[CommandCall], prefixes: list[bytes]
+) -> tuple[list[bytes], list[bytes]]:
+    """Returns the keys that read-only commands read, and those that scripts declare.
+
+    With `prefixes`, returns only the keys whose names begin with one of them.
+    """
+    layout, database = session.user.store.layout, session.database
+    starts = tuple(prefixes or [b""])
+    read: list[bytes] = []
+    declared: list[bytes] = []
+    for call in calls:
+        is_script = call.command.name.startswith("EVAL")
+        if call.command.name == "SELECT":
             with suppress(RedisError):
                 database = parse_database(call.arguments[0])
-        elif name.startswith("EVAL") or CommandFlag.READONLY in call.command.flags:
-            keys = [key_of(database, each) for each in call.keys if each.startswith(prefixes)]
-            (declared if name.startswith("EVAL") else read).extend(keys)
-    session.tracked = session.user.tracking.begin(tracker, read, declared)
+        elif is_script or CommandFlag.READONLY in call.command.flags:
+            keys = [layout.key(database, name) for name in call.keys if name.startswith(starts)]
+            (declared if is_script else read).extend(keys)
+    return read, declared
 
 
 def _send(session: RedisSession, tracker: Tracker, names: Invalidation) -> bool:
@@ -61,7 +81,7 @@ def _send(session: RedisSession, tracker: Tracker, names: Invalidation) -> bool:
     elif target.protocol == 3:
         target.push(PushMessage([b"invalidate", names]))
     elif redirect is not None and target.subscriptions:
-        target.push(PushMessage([b"message", b"__redis__:invalidate", names]))
+        target.push(PushMessage([b"message", INVALIDATIONS, names]))
     else:
         return False
     return True
@@ -69,7 +89,8 @@ def _send(session: RedisSession, tracker: Tracker, names: Invalidation) -> bool:
 
 @group.command("CLIENT TRACKING", -3, keys=NO_KEYS, difference=_DIFFERENCE)
 async def _tracking(session: RedisSession, arguments: list[bytes]) -> Reply:
-    given, tracker, tracking = parse_options(arguments[1:]), session.tracker, session.user.tracking
+    given = parse_options(arguments[1:])
+    tracker, tracking = session.tracker, session.user.tracking
     if given.redirect is not None:
         target = session.shared.sessions.get(given.redirect)
         if target is None or target.login is not session.login:
@@ -84,9 +105,13 @@ async def _tracking(session: RedisSession, arguments: list[bytes]) -> Reply:
         raise syntax_error()
     options = combine_options(None if tracker is None else tracker.options, given)
     await tracking.prepare(range(DATABASES) if options.prefixes else [session.database])
-    tracker = session.tracker = tracker or Tracker(options, partial(_send, session))
-    tracker.options, tracker.is_redirect_broken = options, False
-    tracker.has_missed |= session.last_command == "EXEC"  # whose reads have already run
+    if tracker is None:
+        tracker = Tracker(options, partial(_send, session))
+    tracker.options = options
+    tracker.is_redirect_broken = False
+    if session.last_command == "EXEC":  # whose reads have already run
+        tracker.has_missed = True
+    session.tracker = tracker
     tracking.add(tracker)
     return OK
 
@@ -99,7 +124,8 @@ async def _caching(session: RedisSession, arguments: list[bytes]) -> Reply:
             "or OPTOUT mode enabled"
         )
     word = arguments[0].upper()
-    if (mode := {b"YES": b"optin", b"NO": b"optout"}.get(word)) is None:
+    mode = {b"YES": b"optin", b"NO": b"optout"}.get(word)
+    if mode is None:
         raise syntax_error()
     if mode not in session.tracker.options.flags:
         raise RedisError(
@@ -117,14 +143,20 @@ async def _getredir(session: RedisSession, _arguments: list[bytes]) -> Reply:
 
 @group.command("CLIENT TRACKINGINFO", 2, keys=NO_KEYS)
 async def _trackinginfo(session: RedisSession, _arguments: list[bytes]) -> Reply:
-    flags, prefixes = [b"off"], []
-    if (tracker := session.tracker) is not None:
-        shown, prefixes = tracker.options.flags, tracker.options.prefixes
-        flags = [b"on"]
-        for flag in filter(shown.__contains__, FLAGS):
-            flags.append(flag)
-            if tracker.has_exception and flag in (b"optin", b"optout"):
-                flags.append(b"caching-yes" if flag == b"optin" else b"caching-no")
-        flags += [b"broken_redirect"] * tracker.is_redirect_broken
-    redirect = await _getredir(session, [])
-    return {b"flags": SetReply(flags), b"redirect": redirect, b"prefixes": prefixes}
+    tracker = session.tracker
+    return {
+        b"flags": SetReply([b"off"] if tracker is None else _shown_flags(tracker)),
+        b"redirect": await _getredir(session, []),
+        b"prefixes": [] if tracker is None else tracker.options.prefixes,
+    }
+
+
+def _shown_flags(tracker: Tracker) -> list[bytes]:
+    shown = [b"on"]
+    for flag in [each for each in FLAGS if each in tracker.options.flags]:
+        shown.append(flag)
+        if tracker.has_exception and flag in (b"optin", b"optout"):
+            shown.append(b"caching-yes" if flag == b"optin" else b"caching-no")
+    if tracker.is_redirect_broken:
+        shown.append(b"broken_redirect")
+    return shown
