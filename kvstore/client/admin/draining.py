@@ -10,9 +10,11 @@ from typing import Final
 
 from kvstore.client.admin.status import ClusterStatus, NodeShape
 from kvstore.cluster.ids import NodeId
-from kvstore.errors import Unavailable
+from kvstore.errors import InvalidArgument, Unavailable
 
 _POLL_S: Final = 0.25
+_CANCELLED_AFTER_S: Final = 3.0
+"""For this long, a leader that has just been elected or deposed may not know of a drain."""
 
 
 class DrainProgress:
@@ -21,7 +23,7 @@ class DrainProgress:
     def __init__(self, node_id: str, stall_timeout_s: float = math.inf) -> None:
         self._node_id = node_id
         self._stall_timeout_s = stall_timeout_s
-        self._began_s = self._progressed_s = time.monotonic()
+        self._began_s = self._progressed_s = self._draining_s = time.monotonic()
         self._partitions_max = 0
         self._partitions_min = math.inf
 
@@ -29,9 +31,16 @@ class DrainProgress:
         """Describes how many partitions are left on the node, and how long they will take.
 
         Returns "" once the node has no partitions and no vote in the meta group. Raises Unavailable
-        if no partition has left the node for `stall_timeout_s`.
+        if no partition has left the node for `stall_timeout_s`, and InvalidArgument if the drain
+        has been cancelled.
         """
-        text = self._describe(status)
+        text, own = self._describe(status), node_shape(status, self._node_id)
+        if own is None or own.is_draining:
+            self._draining_s = time.monotonic()
+        if text and time.monotonic() - self._draining_s > _CANCELLED_AFTER_S:
+            raise InvalidArgument(
+                f"the drain of {self._node_id} was cancelled, and the node must keep running"
+            )
         if text and time.monotonic() - self._progressed_s > self._stall_timeout_s:
             raise Unavailable(f"the drain of {self._node_id} is stuck: {text}")
         return text
@@ -65,7 +74,8 @@ async def wait_until_drained(
 ) -> None:
     """Polls `status` until the node holds no replicas, and calls `report` with what remains.
 
-    Raises Unavailable if no partition leaves the node for `stall_timeout_s`.
+    Raises Unavailable if no partition leaves the node for `stall_timeout_s`, and InvalidArgument if
+    the drain is cancelled.
     """
     drain = DrainProgress(node_id, stall_timeout_s)
     while remaining := drain.describe_remaining(await status()):
