@@ -73,6 +73,8 @@ class CommitLog:
         self.shortage = ""
         """Why the last append or file creation was refused, if not for lack of space. For
         display."""
+        self.synced_batch = 0
+        """The number of the last batch on stable storage. No crash lowers it."""
         self.syncs = 0
         """The number of batches and segments synced since the log was opened."""
         self.bytes_written = 0
@@ -126,7 +128,7 @@ class CommitLog:
                 log._begin_segment(0)
             # Create the mark only after a segment: a mark alone means that segments were lost.
             log._mark = SyncMark(files, folder)
-            log._mark.record(log._next_batch - 1)
+            log._update_sync_mark()
             log._readers.hold(log._store.headers)
         except BaseException:
             log._close_files()
@@ -329,8 +331,9 @@ class CommitLog:
 
     def _update_sync_mark(self) -> None:
         """Records in the sync mark file that all appended batches are on stable storage."""
+        self.synced_batch = self._next_batch - 1
         if self._mark is not None:
-            self._mark.record(self._next_batch - 1)
+            self._mark.record(self.synced_batch)
 
     def _active(self) -> SegmentWriter:
         if self._writer is None:

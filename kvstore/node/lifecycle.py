@@ -17,7 +17,7 @@ from kvstore.errors import (
 from kvstore.node.datadir.directory_layout import unusable_directory_error
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.inheritance import StricterPeer
-from kvstore.node.joining.auto_join import join_if_removed, resolve_auto_join
+from kvstore.node.joining.auto_join import resolve_auto_join
 from kvstore.node.joining.cluster_checks import check_listed_cluster
 from kvstore.node.local_member import ReplicaReplaced
 from kvstore.node.node import Node, OtherFounders
@@ -40,15 +40,7 @@ async def start_node(settings: NodeSettings, dependencies: NodeDependencies) -> 
     if settings.auto_join:
         settings = await resolve_auto_join(settings, dependencies)
     settings = await with_advertised_address(settings)
-    try:
-        node = await Node.start(settings, dependencies)
-    except ConfigurationError:
-        if (
-            not settings.auto_join
-            or (joining := await join_if_removed(settings, dependencies)) is None
-        ):
-            raise
-        node = await Node.start(joining, dependencies)
+    node = await Node.start(settings, dependencies)
     try:
         await node.confirm_address()
     except BaseException:

@@ -96,6 +96,7 @@ def real_dependencies(
         read_engine=read_own_engine,
         start_log_worker=lambda: ThreadWorker(loop, name="kvstore-log"),
         start_flush_worker=lambda: ThreadWorker(loop, name="kvstore-flush"),
+        start_watermark_worker=lambda: ThreadWorker(loop, name="kvstore-watermarks"),
         start_readers=lambda: ThreadWorker(loop, name="kvstore-read", threads_max=READER_THREADS),
         open_peer_links=partial(
             PeerTransport, peer_routes=peer_routes, tls=tls, memory_bytes=peers_bytes

@@ -41,8 +41,8 @@ MEMBERS = {ReplicaId(1): "a:1", ReplicaId(4): "b:1"}
 DEADLINE_S = 10.0
 
 
-def accept_rejoin(_request: pb.RejoinRequest) -> pb.RejoinResponse:
-    return GRANTED
+def accept_rejoin(request: object) -> object:
+    return pb.StatusResponse() if isinstance(request, pb.StatusRequest) else GRANTED
 
 
 def ids(*numbers: int) -> frozenset[ReplicaId]:
@@ -78,7 +78,10 @@ class Start:
     async def find_member(self, directory: DataDirectory) -> LocalMember:
         """Finds the membership, with only the dependencies that joining may use."""
         dependencies = SimpleNamespace(level=LEVEL, open_channel=self.others.open, random=Random(1))
-        await join_if_needed(self.settings, directory, cast("NodeDependencies", dependencies))
+        callers = {ReplicaId(1): "a:1"}
+        await join_if_needed(
+            self.settings, directory, cast("NodeDependencies", dependencies), callers
+        )
         return find_local_member(self.settings, directory, self.stored_map)
 
     async def local_member(self) -> LocalMember:

@@ -87,7 +87,7 @@ def add_drain(parser: Parser) -> None:
 
     A refusal has exit code 5. Without --wait, the command starts the drain and returns. With
     --wait, it shows the progress and an estimate of the remaining time, and the drain continues
-    after Ctrl-C.
+    after Ctrl-C. If the drain is cancelled meanwhile, the exit code is 5 too.
 
     JSON: {"node", "partitions", "empty", "dry_run"}.
     """
@@ -155,6 +155,8 @@ def add_remove(parser: Parser) -> None:
     examples:
       kvstore node remove n4
       kvstore node remove n4 --dead
+
+    The exit code is 5 if the cluster has no such node, even if an earlier command has removed it.
 
     JSON: {"node"}.
     """

@@ -10,13 +10,19 @@ from statistics import mode
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.admin.security import security_of
-from kvstore.client.admin.status import halted_groups, nodes_without_zone, zones_of
+from kvstore.client.admin.status import (
+    halted_groups,
+    nodes_without_zone,
+    outdated_warnings,
+    zones_of,
+)
 from kvstore.cluster.errors import (
     ASKED,
     BAD_LINKS,
     FOREIGN_DATA,
     FROZEN_ADVICE,
     NO_INODES,
+    OUTDATED_COPY,
     RECOVERED_TWICE,
 )
 from kvstore.cluster.ids import META_GROUP, GroupId, NodeId
@@ -79,7 +85,11 @@ def summarize_health(
         return HealthSummary(Severity.UNKNOWN, "The cluster denies you access", (problem or "",))
     if status is None or problem is not None:
         return _summarize_no_response(status, problem)
-    found = _summarize_recovery(status) or _summarize_availability(status)
+    found = (
+        _summarize_recovery(status)
+        or _summarize_outdated(status)
+        or _summarize_availability(status)
+    )
     differences = tuple(f"N{each[1:]}." for each in security_of(status).warnings)
     if not differences:
         return found
@@ -105,6 +115,21 @@ def _summarize_recovery(status: ClusterStatus) -> HealthSummary | None:
         advice = f"They wait for `kvstore recover` to finish: {FROZEN_ADVICE}."
         return HealthSummary(Severity.TROUBLE, f"{sentence} by a recovery", (advice,))
     return None
+
+
+def _summarize_outdated(status: ClusterStatus) -> HealthSummary | None:
+    """Summarizes the nodes that run on an outdated copy of their data, if there are any."""
+    warnings = outdated_warnings(status)
+    if not warnings:
+        return None
+    headline = f"A node {OUTDATED_COPY}"
+    if not status.survival.unavailable:
+        return HealthSummary(Severity.WARNING, headline, tuple(warnings))
+    return HealthSummary(
+        Severity.TROUBLE,
+        f"{headline}, and the cluster {describe_survival(status)}",
+        tuple(warnings),
+    )
 
 
 def _summarize_availability(status: ClusterStatus) -> HealthSummary:

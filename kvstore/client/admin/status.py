@@ -13,6 +13,7 @@ from kvstore.cluster.errors import (
     FOUNDED_BY_MISTAKE,
     FROZEN,
     LOST_NODES_SERVE,
+    OUTDATED_COPY,
     RECOVERED_TWICE,
     REJOINING,
 )
@@ -312,12 +313,22 @@ class ClusterStatus:
     @property
     def is_healthy(self) -> bool:
         """Whether every node responded and serves, and every group has a leader."""
-        if self.frozen_nodes or self.split:
+        if self.frozen_nodes or self.split or outdated_warnings(self):
             return False
         groups = (self.meta, *self.partitions)
         return all(node.is_reachable for node in self.nodes) and all(
             group.leader is not None for group in groups
         )
+
+
+def outdated_warnings(status: ClusterStatus) -> list[str]:
+    """Returns a sentence for each node that reports an outdated copy of a node's data."""
+    return [
+        f"{node.node_id}: {sentence}."
+        for node in status.nodes
+        for sentence in node.warnings or ()
+        if OUTDATED_COPY in sentence
+    ]
 
 
 def quorums_of(status: ClusterStatus) -> dict[GroupId, Quorum]:

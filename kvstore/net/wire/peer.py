@@ -35,6 +35,7 @@ from kvstore.cluster.raft.messages import (
 from kvstore.cluster.raft.read_indexes import Report
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.scrub import Outcome
+from kvstore.cluster.watermarks import RUNS_MAX, LogProgress, Run, Watermark
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.allegiances import decode_allegiances, encode_allegiances
 from kvstore.codec.peer.host_messages import (
@@ -86,6 +87,10 @@ class PeerHandshake:
     sent."""
     recovery_index: int = 0
     """The index of the last recovery in the sender's cluster map, or 0."""
+    progress: LogProgress | None = None
+    """How far the sender's commit log has got; None if not sent."""
+    receiver_watermark: Watermark | None = None
+    """What the sender has seen of the receiver's commit log."""
 
 
 def encode_peer_batch(
@@ -103,6 +108,15 @@ def encode_peer_batch(
     encoded_handshake.level = handshake.level
     encoded_handshake.process = handshake.process
     encoded_handshake.recovery_index = handshake.recovery_index
+    progress, watermark = handshake.progress, handshake.receiver_watermark
+    if progress is not None:
+        encoded_handshake.synced_batch = progress.synced_batch
+        encoded_handshake.served_run = progress.served_run
+        for run in progress.runs:
+            encoded_handshake.runs.extend((run.id, run.first_batch))
+    if watermark is not None:
+        encoded_handshake.receiver_batch = watermark.batch
+        encoded_handshake.receiver_run = watermark.run
     return encoded
 
 
@@ -139,12 +153,15 @@ def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
 def matches_handshake(message: pb.Round, known: PeerHandshake) -> bool:
     """Returns whether the handshake in a message batch still matches `known`.
 
-    Compares the cluster id, the sender's address, and the incarnations of both nodes. An
-    incarnation is the random id of a node's data.
+    Compares the cluster id, the sender's address, and for both nodes the batch of the commit log
+    and the incarnation. An incarnation is the random id of a node's data.
     """
     encoded_handshake = message.introduction
+    progress, watermark = known.progress, known.receiver_watermark
     return (
-        encoded_handshake.life == known.incarnation
+        encoded_handshake.synced_batch == (0 if progress is None else progress.synced_batch)
+        and encoded_handshake.receiver_batch == (0 if watermark is None else watermark.batch)
+        and encoded_handshake.life == known.incarnation
         and encoded_handshake.receiver_life == known.receiver_incarnation
         and encoded_handshake.address == known.address
         and message.cluster_id == known.cluster
@@ -162,7 +179,20 @@ def decode_handshake(message: pb.Round) -> PeerHandshake:
         encoded_handshake.level,
         encoded_handshake.process,
         encoded_handshake.recovery_index,
+        _decode_progress(encoded_handshake),
+        _decode_watermark(encoded_handshake),
     )
+
+
+def _decode_progress(introduction: pb.Introduction) -> LogProgress | None:
+    numbers = introduction.runs[: 2 * RUNS_MAX]
+    runs = tuple([Run(numbers[at], numbers[at + 1]) for at in range(0, len(numbers) - 1, 2)])
+    return LogProgress(runs, introduction.synced_batch, introduction.served_run) if runs else None
+
+
+def _decode_watermark(introduction: pb.Introduction) -> Watermark | None:
+    batch = introduction.receiver_batch
+    return Watermark(introduction.receiver_run, batch) if batch else None
 
 
 def decode_peer_batch(message: pb.Round) -> list[GroupMessage]:

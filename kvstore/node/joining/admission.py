@@ -2,74 +2,97 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from random import Random
+from types import MappingProxyType
 from typing import Final
 
 import structlog
 
 from kvstore.client.transport.channel import GET_MAP, OpenChannel, try_call_nodes
+from kvstore.cluster.errors import LAST_COPY
+from kvstore.cluster.ids import NodeId, ReplicaId
+from kvstore.cluster.starting import Disk, Step, decide_start
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.rebuilds import check_rebuilds
 from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.joining.arrival import ArrivalCheck
+from kvstore.node.joining.arrival import ArrivalCheck, Survey, own_facts
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.service.admin.join_client import Origin
-from kvstore.service.admin.joining import JoiningNode, request_join
-from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
+from kvstore.service.admin.join_client import AssignedIdentity, JoinPauses, JoinRequester, Origin
+from kvstore.service.admin.joining import JoiningNode, join_requester
+from kvstore.service.admin.rejoin import RejoinQuery, rejoin_requester
+
+REJOINING_STEPS: Final = (Step.REJOIN, Step.WAIT)
+"""The first steps of a node whose data are damaged or lost."""
+_NO_ORIGIN: Final = Origin()
 
 _log: Final = structlog.get_logger("kvstore.node")
 
 
-def must_rejoin(settings: NodeSettings, directory: DataDirectory) -> bool:
-    """Returns whether the node needs a new replica id, because its data are lost or damaged."""
-    return directory.damage is not None or (settings.rejoin and directory.cluster_id is None)
+def first_step(settings: NodeSettings, directory: DataDirectory) -> Step:
+    """Returns what the node does with its open `directory`, before it has asked anyone."""
+    disk = Disk.EMPTY if directory.cluster_id is None else Disk.HAS_DATA
+    facts = own_facts(settings, disk if directory.damage is None else Disk.DAMAGED)
+    # `resolve_auto_join` has already expressed its result in `join` and `rejoin`.
+    return decide_start(replace(facts, auto_join=False)).step
 
 
 async def join_if_needed(
-    settings: NodeSettings, directory: DataDirectory, dependencies: NodeDependencies
+    settings: NodeSettings,
+    directory: DataDirectory,
+    dependencies: NodeDependencies,
+    callers: Mapping[ReplicaId, str] = MappingProxyType({}),
 ) -> None:
     """Waits for the cluster to assign a replica id, if this node must join or rejoin.
 
-    Raises ConfigurationError if the cluster refuses.
+    `callers` gets the addresses of the members that call this node meanwhile. Raises
+    ConfigurationError if the cluster refuses.
     """
-    if directory.damage is not None:
-        await _replace_damaged_data(settings, directory, dependencies)
-    elif must_rejoin(settings, directory):
-        query = RejoinQuery(directory.node_id, None, 0, directory.incarnation, dependencies.level)
-        await _rejoin_with_empty_data(settings, directory, dependencies, query, "its data are lost")
+    step = first_step(settings, directory)
+    if step is Step.JOIN:
+        await _join(settings, directory, dependencies)
+    elif step in REJOINING_STEPS:
+        await _rejoin(settings, directory, dependencies, callers)
     elif settings.rejoin:
         _log.info("rejoin is ignored: this node has its data")
-    elif settings.join and not (settings.auto_join and directory.cluster_id):
-        await join_cluster(settings, directory, dependencies)
+    elif settings.join and not settings.auto_join:
+        await _check_same_cluster(settings, directory, dependencies.open_channel)
 
 
-async def join_cluster(
+async def _join(
     settings: NodeSettings, directory: DataDirectory, dependencies: NodeDependencies
 ) -> None:
-    """Asks the cluster to admit this node, unless the node is already a member.
-
-    Raises ConfigurationError if the cluster refuses, or if the directory belongs to another
-    cluster.
-    """
-    if directory.cluster_id is not None:
-        await _check_same_cluster(settings, directory, dependencies.open_channel)
-        return
-    endpoints, own = settings.other_addresses, settings.advertised_address
-    if not endpoints:
+    """Asks the cluster to admit this new node. Raises ConfigurationError if the cluster refuses."""
+    if not settings.other_addresses:
         raise ConfigurationError(
-            f"join names only {own}, this node's own address: name a node of the cluster"
+            f"join names only {settings.advertised_address}, this node's own address: name a node"
+            " of the cluster"
         )
-    newcomer = JoiningNode(
-        directory.node_id, directory.incarnation, own, settings.zone, settings.weight
-    )
-    admission = await request_join(
-        newcomer, endpoints, dependencies.open_channel, dependencies.random, Origin()
-    )
-    directory.begin_incarnation(
-        admission.cluster_id, admission.replica, admission.members, admission.level
-    )
+    requester = empty_node_requester(Step.JOIN, settings, directory.incarnation, dependencies)
+    admission = await requester.request_until_decided(settings.other_addresses, dependencies.random)
+    _begin_incarnation(directory, admission)
     _log.info("joined the cluster", cluster=admission.cluster_id, replica=admission.replica)
+
+
+def empty_node_requester(
+    step: Step,
+    settings: NodeSettings,
+    incarnation: int,
+    dependencies: NodeDependencies,
+    origin: Origin = _NO_ORIGIN,
+) -> JoinRequester:
+    """Returns the sender of the request with which the node joins or rejoins, as `step` says, with
+    empty data whose id is `incarnation`."""
+    node_id, open_channel = NodeId(settings.node_id), dependencies.open_channel
+    if step is Step.REJOIN:
+        query = RejoinQuery(node_id, None, 0, incarnation, dependencies.level)
+        return rejoin_requester(query, open_channel, origin)
+    place = settings.advertised_address, settings.zone, settings.weight
+    return join_requester(JoiningNode(node_id, incarnation, *place), open_channel, origin)
 
 
 async def _check_same_cluster(
@@ -92,69 +115,106 @@ async def _check_same_cluster(
             )
 
 
-async def _replace_damaged_data(
-    settings: NodeSettings, directory: DataDirectory, dependencies: NodeDependencies
-) -> None:
-    """Rejoins the cluster with empty data if the data directory is marked as damaged.
-
-    Raises ConfigurationError if the limit of rebuilds is reached, or the cluster refuses.
-    """
-    damage = directory.damage
-    if damage is None:
-        return
-    check_rebuilds(directory, settings.rebuilds_max)
-    _log.critical(
-        "this node's data are damaged and will not be used: it asks the cluster for a new replica"
-        " id, and gets its data from the others",
-        damage=damage.reason,
-        replica=directory.replica_id,
-    )
-    query = RejoinQuery(
-        directory.node_id,
-        directory.replica_id,
-        directory.incarnation,
-        damage.next_incarnation,
-        dependencies.level,
-    )
-    await _rejoin_with_empty_data(settings, directory, dependencies, query, damage.reason)
-
-
-async def _rejoin_with_empty_data(
+async def _rejoin(
     settings: NodeSettings,
     directory: DataDirectory,
     dependencies: NodeDependencies,
-    query: RejoinQuery,
-    reason: str,
+    callers: Mapping[ReplicaId, str],
 ) -> None:
-    """Requests a new replica id from the cluster, and records it in the data directory.
+    """Gets a new replica id for a node whose data are damaged or lost, and sets any data aside.
 
-    `reason` says why the old data are unusable, for the ConfigurationError that is raised if the
-    cluster refuses.
+    Raises ConfigurationError if the limit of rebuilds is reached, or the cluster refuses.
     """
-    known = dict.fromkeys((*settings.other_addresses, *directory.peers))
-    endpoints = [address for address in known if address != settings.advertised_address]
-    arrival = ArrivalCheck(settings, dependencies.open_channel)
-    try:
-        admission = await request_rejoin(
-            query,
-            endpoints,
-            dependencies.open_channel,
-            dependencies.random,
-            Origin(directory.cluster_id, directory.lineage),
-            None if query.replica else arrival.select,
+    damage, replica = directory.damage, directory.replica_id
+    if damage is not None:
+        check_rebuilds(directory, settings.rebuilds_max)
+        _log.critical(
+            "this node's data are damaged and will not be used: it asks the cluster for a new"
+            " replica id, and gets its data from the others",
+            damage=damage.reason,
+            replica=replica,
         )
+    try:
+        step, admission = await _request_place(settings, directory, dependencies, callers)
     except ConfigurationError as refusal:
+        reason = "its data are lost" if damage is None else damage.reason
         raise ConfigurationError(
             f"node {settings.node_id} cannot use the data in {settings.data_dir} ({reason}), and"
             f" {refusal}. Look closer with `kvstore inspect {settings.data_dir}`"
         ) from None
+    _begin_incarnation(directory, admission)
+    log = _log.bind(cluster=admission.cluster_id, replica=admission.replica)
+    if step is Step.JOIN:
+        log.info("joined the cluster")
+    else:
+        log.warning("a new incarnation begins", in_place_of=replica, rebuilds=directory.rebuilds)
+
+
+async def _request_place(
+    settings: NodeSettings,
+    directory: DataDirectory,
+    dependencies: NodeDependencies,
+    callers: Mapping[ReplicaId, str],
+) -> tuple[Step, AssignedIdentity]:
+    """Asks for a new replica id until the cluster decides. Returns whether the node has joined or
+    rejoined, and its identity."""
+    known = dict.fromkeys((*settings.other_addresses, *directory.peers))
+    endpoints = [address for address in known if address != settings.advertised_address]
+    if not endpoints:
+        raise ConfigurationError(
+            f"it knows no other node that could have its data: what is here {LAST_COPY}."
+            " If the cluster has other nodes, name one with --join in place of --initial-nodes"
+        )
+    damage, replica = directory.damage, directory.replica_id
+    incarnation = directory.incarnation if damage is None else damage.next_incarnation
+    origin = Origin(directory.cluster_id, directory.lineage)
+    if replica is not None:
+        old, level = directory.incarnation, dependencies.level
+        query = RejoinQuery(directory.node_id, replica, old, incarnation, level)
+        requester = rejoin_requester(query, dependencies.open_channel, origin)
+        return Step.REJOIN, await requester.request_until_decided(endpoints, dependencies.random)
+    # Data that have lost their identity prove as little as an empty disk. But the node never gives
+    # them up merely because the cluster does not list it.
+    may_join = settings.auto_join and damage is None
+    facts = replace(own_facts(settings, Disk.EMPTY), rejoin=True, auto_join=may_join)
+    return await _arrive(
+        partial(ArrivalCheck(facts, dependencies.open_channel, callers).survey, endpoints),
+        lambda step: empty_node_requester(step, settings, incarnation, dependencies, origin),
+        dependencies.random,
+    )
+
+
+async def _arrive(
+    survey: Callable[[], Awaitable[Survey]],
+    requester_for: Callable[[Step], JoinRequester],
+    random: Random,
+) -> tuple[Step, AssignedIdentity]:
+    """Looks at the cluster, decides and asks, until a node that cannot prove who it is has been
+    admitted. Raises ConfigurationError if it must exit."""
+    pauses = JoinPauses(random)
+    while True:
+        found = await survey()
+        decision = decide_start(found.facts)
+        if decision.step is Step.EXIT:
+            raise ConfigurationError(decision.reason)
+        if decision.step is Step.WAIT:
+            await pauses.wait(
+                f"{decision.reason} ({found.details})" if found.details else decision.reason
+            )
+            continue
+        try:
+            result = await requester_for(decision.step).request(found.members, random)
+        except ConfigurationError:
+            # The refusal may only show that the cluster has changed since the survey.
+            if decide_start((await survey()).facts).step is decision.step:
+                raise
+            continue
+        if isinstance(result, AssignedIdentity):
+            return decision.step, result
+        await pauses.wait(result)
+
+
+def _begin_incarnation(directory: DataDirectory, admission: AssignedIdentity) -> None:
     directory.begin_incarnation(
         admission.cluster_id, admission.replica, admission.members, admission.level
-    )
-    _log.warning(
-        "a new incarnation begins",
-        cluster=admission.cluster_id,
-        replica=admission.replica,
-        in_place_of=query.replica,
-        rebuilds=directory.rebuilds,
     )

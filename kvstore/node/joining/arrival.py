@@ -1,32 +1,39 @@
-"""Decides whether a node without data may ask for a replica id, and whom it may ask.
+"""Gathers the facts from which a starting node decides what to do (cluster/starting.py).
 
-Such a node cannot prove who it is. It may be a retired machine that has booted with stale settings,
-so it never picks one of two clusters, and never takes the name of a node that only stalls.
-
-The machine that arrives gives way. Old data prove that a machine is retired, so its node exits. An
-empty machine proves nothing: a replacement and a reinstalled old machine look alike. It therefore
-takes a name from another address only after 15 s of silence, and exits if the holder responds. The
-arriving node makes these checks, so they need no feature level.
+The arriving node asks for these facts itself, so its decision needs no feature level.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, call_once, try_call_nodes
-from kvstore.cluster.ids import META_GROUP
-from kvstore.errors import CannotStartYet, ConfigurationError, Unavailable
+from kvstore.cluster.errors import REJOINING
+from kvstore.cluster.ids import META_GROUP, ReplicaId
+from kvstore.cluster.starting import Answer, Disk, Holder, StartFacts
+from kvstore.errors import CannotStartYet
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed
 from kvstore.node.settings.settings import NodeSettings
 
-TAKEOVER_SILENCE_S: Final = 15.0
-"""How long a node must be silent before a machine at another address may take its name. That is
-longer than a usual restart or live migration."""
 _TIMEOUT_S: Final = 2.0
+
+
+def own_facts(settings: NodeSettings, disk: Disk) -> StartFacts:
+    """Returns what a node with these `settings` and this `disk` knows before it asks anyone."""
+    return StartFacts(
+        name=settings.node_id,
+        address=settings.advertised_address,
+        disk=disk,
+        is_initial=settings.node_id in settings.initial_nodes,
+        join=bool(settings.join),
+        rejoin=settings.rejoin,
+        auto_join=settings.auto_join,
+    )
 
 
 async def newest_map(
@@ -43,8 +50,11 @@ async def newest_map(
         for address, each in zip(addresses, responses, strict=True)
         if each is not None and cluster_id in (None, each.map.cluster_id)
     }
-    if ambiguity := _describe_two_clusters(maps):
-        raise CannotStartYet(ambiguity)
+    if clusters := _describe_two_clusters(maps):
+        raise CannotStartYet(
+            f"this node finds more than one cluster ({clusters}): stop the nodes of the wrong one,"
+            " or name only nodes of the right one"
+        )
     return max(maps.values(), key=_recency, default=None)
 
 
@@ -53,57 +63,64 @@ def _recency(cluster_map: map_pb2.ClusterMap) -> tuple[int, int]:
 
 
 def _describe_two_clusters(maps: Mapping[str, map_pb2.ClusterMap]) -> str:
-    """Returns advice if `maps`, by the address of their source, differ in their cluster, or ""."""
+    """Lists the clusters of `maps`, which are keyed by their source. Empty if there is only one."""
     sources = {each.cluster_id: address for address, each in maps.items()}
     if len(sources) < 2:
         return ""
-    found = ", ".join(f"{address} runs {cluster_id}" for cluster_id, address in sources.items())
-    return (
-        f"this node finds more than one cluster ({found}): stop the nodes of the wrong one, or"
-        " name only nodes of the right one"
-    )
+    return ", ".join(f"{address} runs {cluster_id}" for cluster_id, address in sources.items())
 
 
-def name_in_use_error(holder: map_pb2.Node, settings: NodeSettings) -> ConfigurationError:
-    """Returns the error for a machine whose name belongs to `holder`, at another address."""
-    return ConfigurationError(
-        f"node {holder.node_id} is at {holder.address}, and this machine, at"
-        f" {settings.advertised_address}, must not displace it. If this machine is retired, disable"
-        " its service. To add it, give it another --node-id, an empty directory and --join. To"
-        f" replace {holder.address}, stop the node there, and let this one rejoin on an empty"
-        " directory"
-    )
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What a node without data has found out about its cluster."""
+
+    facts: StartFacts
+    members: Sequence[str] = ()
+    """The addresses at which the node may ask to be admitted."""
+    details: str = ""
+    """What the addresses have answered, if they do not lead to one cluster."""
 
 
 class ArrivalCheck:
-    """Examines the cluster before each attempt of a node without data to rejoin."""
+    """Examines the cluster before each attempt of a node without data to be admitted."""
 
-    def __init__(self, settings: NodeSettings, open_channel: OpenChannel) -> None:
-        self._settings = settings
+    def __init__(
+        self, facts: StartFacts, open_channel: OpenChannel, callers: Mapping[ReplicaId, str]
+    ) -> None:
+        """`callers` are the addresses of the members that have called this node so far."""
+        self._facts = facts
         self._open_channel = open_channel
+        self._callers = callers
         self._silent: tuple[int, float] | None = None
         """The replica that holds this node's name, and since when it has been silent."""
 
-    async def select(self, endpoints: Sequence[str]) -> Sequence[str]:
-        """Returns those of `endpoints` that the node may ask now.
-
-        Raises Unavailable if the node must wait, and ConfigurationError if its name is in use.
-        """
-        responses = await asyncio.gather(*map(self._fetch_map, endpoints))
-        found = dict(zip(endpoints, responses, strict=True))
+    async def survey(self, endpoints: Sequence[str]) -> Survey:
+        """Asks `endpoints` about this node. If none of them has a cluster map, as when they are all
+        retired, asks the nodes that have called this one."""
+        found = await self._fetch_maps(endpoints)
+        if all(isinstance(each, str) for each in found.values()):
+            found |= await self._fetch_maps([*self._callers.values()])
         maps = {at: each for at, each in found.items() if not isinstance(each, str)}
         silent, self._silent = self._silent, None
+        facts = self._facts
         if not maps:
-            raise Unavailable("; ".join(sorted(f"{at}: {why}" for at, why in found.items())))
-        if ambiguity := _describe_two_clusters(maps):
-            raise Unavailable(ambiguity)
+            problems = sorted(f"{at}: {why}" for at, why in found.items())
+            return Survey(facts, details="; ".join(problems))
+        if clusters := _describe_two_clusters(maps):
+            return Survey(replace(facts, answer=Answer.TWO_CLUSTERS), details=clusters)
         newest = max(maps.values(), key=_recency)
-        name, address = self._settings.node_id, self._settings.advertised_address
-        for node in newest.nodes:
-            if node.node_id == name and node.address != address:
-                self._silent = silent
-                await self._require_silence(node, newest.cluster_id, [*maps])
-        return [*maps]
+        node = next((each for each in newest.nodes if each.node_id == facts.name), None)
+        if node is None:
+            return Survey(replace(facts, answer=Answer.UNLISTED), [*maps])
+        self._silent = silent
+        holder = await self._observe(node, newest.cluster_id, [*maps])
+        is_reached = holder.address != facts.address or await self._is_reached()
+        facts = replace(facts, answer=Answer.LISTED, holder=holder, is_reached=is_reached)
+        return Survey(facts, [*maps])
+
+    async def _fetch_maps(self, addresses: Sequence[str]) -> dict[str, map_pb2.ClusterMap | str]:
+        responses = await asyncio.gather(*map(self._fetch_map, addresses))
+        return dict(zip(addresses, responses, strict=True))
 
     async def _fetch_map(self, address: str) -> map_pb2.ClusterMap | str:
         """Returns the cluster map of the node at `address`, or the reason why there is none."""
@@ -113,27 +130,26 @@ class ArrivalCheck:
         except CallFailed as error:
             return error.details
 
-    async def _require_silence(
-        self, holder: map_pb2.Node, cluster_id: str, members: Sequence[str]
-    ) -> None:
-        """Raises unless `holder` has been silent for long, while `members` had a leader.
+    async def _is_reached(self) -> bool:
+        """Returns whether this node's address leads to this process. Behind NAT, only the calls of
+        other nodes may show that."""
+        return bool(self._callers) or await self._fetch_map(self._facts.address) == REJOINING
 
-        Time without a leader does not count, because after an outage all nodes are starting.
+    async def _observe(self, node: map_pb2.Node, cluster_id: str, members: Sequence[str]) -> Holder:
+        """Finds out whether `node` runs, or for how long it has been silent.
+
+        Time in which `members` have no leader does not count, because after an outage all nodes
+        are starting.
         """
-        addresses, now_s = [holder.address, *members], asyncio.get_running_loop().time()
+        addresses, now_s = [node.address, *members], asyncio.get_running_loop().time()
         responses = await try_call_nodes(self._open_channel, addresses, STATUS, pb.StatusRequest())
         statuses = [each for each in responses if each and each.cluster_id == cluster_id]
-        if any(each.replica_id == holder.replica_id for each in statuses):
-            raise name_in_use_error(holder, self._settings)
+        is_running = any(each.replica_id == node.replica_id for each in statuses)
         has_leader = any(
             replica.group_id == META_GROUP and replica.leader_replica_id
             for status in statuses
             for replica in status.replicas
         )
-        if not has_leader or self._silent is None or self._silent[0] != holder.replica_id:
-            self._silent = holder.replica_id, now_s
-        if now_s - self._silent[1] < TAKEOVER_SILENCE_S:
-            raise Unavailable(
-                f"node {holder.node_id} at {holder.address} may only be stalling: this node"
-                f" replaces it once a majority has run without it for {TAKEOVER_SILENCE_S:.0f} s"
-            )
+        if not has_leader or self._silent is None or self._silent[0] != node.replica_id:
+            self._silent = node.replica_id, now_s
+        return Holder(node.address, is_running, now_s - self._silent[1])

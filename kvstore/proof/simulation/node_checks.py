@@ -8,10 +8,11 @@ from functools import partial
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, GroupId, replica_of
-from kvstore.cluster.raft.messages import TimeoutNow
+from kvstore.cluster.raft.messages import AppendResponse, TimeoutNow, VoteResponse
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import CorruptionError, KVStoreError, Quarantined, ResourceExhausted
+from kvstore.node.node import Node
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
@@ -135,9 +136,24 @@ def is_scrub_report_of(damage: SilentDamage | None, problem: BaseException) -> b
 def may_stop(node: SimulatedNode, problem: BaseException) -> bool:
     """Returns whether `node` may exit with `problem`: its disk fails or its data is damaged."""
     if isinstance(problem, CorruptionError):
-        return node.has_bit_rot or is_scrub_report_of(node.damage, problem)
+        return node.has_bit_rot or node.is_outdated_copy or is_scrub_report_of(node.damage, problem)
     fails = isinstance(problem, CommitLogFailed | KVStoreError | OSError)
     return fails and (node.may_fail or is_out_of_space(problem))
+
+
+def check_not_refused(machine: SimulatedNode, node: Node) -> None:
+    """Raises Violation if `node` counts as outdated, although its `machine` has lost no data."""
+    if node.is_outdated and not (machine.was_rolled_back or machine.has_bit_rot):
+        raise Violation("current data are accepted", f"{machine.name} is refused as outdated")
+
+
+def check_takes_no_part(copy: SimulatedNode, messages: Sequence[GroupMessage]) -> None:
+    """Raises Violation if the outdated `copy` responds to a candidate or a leader in `messages`."""
+    for group, message in messages:
+        if isinstance(message, VoteResponse | AppendResponse):
+            raise Violation(
+                "an outdated copy takes no part", f"{copy.name} sends {message} in group {group}"
+            )
 
 
 def schedule_read_check(node: SimulatedNode, engine: SimulatedEngine) -> None:

@@ -64,7 +64,9 @@ class NodeProcess:
         machine.has_failed_to_start = False
         self._environment.forget_roles()
         machine.record_state_change("up", node.me)
-        if not machine.is_wiped_impostor:
+        if node.me != machine.replica_id:
+            machine.is_outdated_copy = False
+        if machine.is_up:
             # Every start detects damage in the log, and this start found none.
             machine.has_bit_rot = (
                 machine.has_bit_rot and node.me == machine.replica_id and machine.engine.has_bit_rot
@@ -120,7 +122,8 @@ class NodeProcess:
         ):
             return True
         machine.has_failed_to_start = machine.may_fail or is_out_of_space(problem)
-        discards_data = machine.has_bit_rot or machine.rejoins or machine.damage is not None
+        is_unusable = machine.has_bit_rot or machine.is_outdated_copy or machine.damage is not None
+        discards_data = is_unusable or machine.rejoins
         # A partition may have lost replicas since the node was marked expendable.
         is_expendable = machine.is_expendable and self._quorums.has_quorums_without(machine.name)
         if isinstance(problem, ConfigurationError) and self._cluster.is_removed(machine):

@@ -7,7 +7,7 @@ refuses. Until then the node takes no part in the cluster.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any, Final
@@ -19,7 +19,7 @@ from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.lineage import Lineage, continues
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap
-from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.errors import ConfigurationError
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.map import map_from_wire
@@ -29,9 +29,6 @@ _RESPONSE_TIMEOUT_S: Final = 5.0
 _RETRY_INTERVAL_S: Final = 0.5
 _LOG_INTERVAL_S: Final = 30.0
 """How often a node logs that it is still waiting."""
-
-SelectEndpoints = Callable[[Sequence[str]], Awaitable[Sequence[str]]]
-"""Returns the endpoints that may be asked now. Raises Unavailable if the node must wait."""
 
 _log = structlog.get_logger(__name__)
 
@@ -62,6 +59,23 @@ class Origin:
         return is_same and continues(cluster_map.lineage, self.lineage)
 
 
+class JoinPauses:
+    """The pauses between a node's attempts to get a replica id, with their lines in the log."""
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self._logged = ""
+        self._logged_at_s = 0.0
+
+    async def wait(self, reason: str) -> None:
+        """Pauses. Logs `reason` if it is new, and otherwise only now and then."""
+        now_s = asyncio.get_running_loop().time()
+        if reason != self._logged or now_s - self._logged_at_s >= _LOG_INTERVAL_S:
+            _log.warning("waiting for the cluster to assign a replica id", why=reason)
+            self._logged, self._logged_at_s = reason, now_s
+        await asyncio.sleep(_RETRY_INTERVAL_S * self._random.uniform(0.5, 1.5))
+
+
 class JoinRequester:
     """Sends a Join or Rejoin request to the known nodes, until the cluster accepts or refuses it.
 
@@ -85,28 +99,25 @@ class JoinRequester:
         self._refusal_prefix = refusal_prefix
 
     async def request_until_decided(
-        self, endpoints: Sequence[str], random: Random, select: SelectEndpoints | None = None
+        self, endpoints: Sequence[str], random: Random
     ) -> AssignedIdentity:
         """Tries `endpoints` in random order, again and again, and returns the identity that the
         cluster assigns to this node. Raises ConfigurationError if the cluster refuses."""
-        loop = asyncio.get_running_loop()
-        logged, logged_at_s = "", 0.0
-        while True:
-            problems: list[str] = []
-            try:
-                selected = endpoints if select is None else await select(endpoints)
-            except Unavailable as reason:
-                selected, problems = (), [str(reason)]
-            for endpoint in random.sample(selected, len(selected)):
-                result = await self._request_once(endpoint)
-                if isinstance(result, AssignedIdentity):
-                    return result
-                problems.append(f"{endpoint}: {result}")
-            reasons = "; ".join(sorted(problems))
-            if reasons != logged or loop.time() - logged_at_s >= _LOG_INTERVAL_S:
-                _log.warning("waiting for the cluster to assign a replica id", why=reasons)
-                logged, logged_at_s = reasons, loop.time()
-            await asyncio.sleep(_RETRY_INTERVAL_S * random.uniform(0.5, 1.5))
+        pauses = JoinPauses(random)
+        while isinstance(result := await self.request(endpoints, random), str):
+            await pauses.wait(result)
+        return result
+
+    async def request(self, endpoints: Sequence[str], random: Random) -> AssignedIdentity | str:
+        """Tries each of `endpoints` once, in random order. Returns the assigned identity, or the
+        reasons why there is none yet. Raises ConfigurationError if the cluster refuses."""
+        problems: list[str] = []
+        for endpoint in random.sample(endpoints, len(endpoints)):
+            result = await self._request_once(endpoint)
+            if isinstance(result, AssignedIdentity):
+                return result
+            problems.append(f"{endpoint}: {result}")
+        return "; ".join(sorted(problems))
 
     async def _request_once(self, endpoint: str) -> AssignedIdentity | str:
         """Sends the request to `endpoint`. Returns the assigned identity, or the reason why there

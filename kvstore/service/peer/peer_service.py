@@ -23,7 +23,7 @@ from kvstore.system.environment import GroupMessage
 
 ROUNDS: Final = Method(pb.Round, pb.RoundsSummary)
 REFUSED_PERMANENTLY: Final = Code.DATA_LOSS
-"""The status for a sender whose incarnation the cluster has rejected permanently."""
+"""The status for a sender whose data the cluster has rejected permanently."""
 _REFUSED: Final = Code.FAILED_PRECONDITION
 
 

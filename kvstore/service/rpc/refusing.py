@@ -37,19 +37,21 @@ def refusing_handlers(reason: Callable[[], str]) -> list[Methods]:
     return [service_methods(each, handlers) for each in services]
 
 
-class SplitCheck(Protocol):
-    """Looks for a second cluster that clients could mistake for this one."""
+class NodeCheck(Protocol):
+    """Looks for a second cluster that clients could mistake for this one, or for outdated data."""
 
     refusal: str
     """Why the node must refuse calls on keys; empty if it may serve them."""
 
 
 class KeyCallGate:
-    """Refuses the calls on keys while a recovery or the founding has left two clusters."""
+    """Refuses the calls on keys while a recovery or the founding has left two clusters, or while
+    the node's data are outdated."""
 
-    def __init__(self, recovery: SplitCheck, founding: SplitCheck) -> None:
+    def __init__(self, recovery: NodeCheck, founding: NodeCheck, outdated: NodeCheck) -> None:
         self._recovery = recovery
         self._founding = founding
+        self._outdated = outdated
 
     def guard(self, methods: Methods) -> Methods:
         """Returns `methods` behind this gate. Snapshots are exempt, so that backups still work."""
@@ -65,11 +67,14 @@ class KeyCallGate:
         }
 
     def _begin(self, begin: Any, request: Any, context: Context) -> Any:
-        return None if self._recovery.refusal or self._founding.refusal else begin(request, context)
+        return None if self._refusal() else begin(request, context)
 
     def _serve(self, handler: Handler, request: Any, context: Context) -> Awaitable[Any]:
-        refusal = self._recovery.refusal or self._founding.refusal
+        refusal = self._refusal()
         return _refuse(refusal) if refusal else handler.serve(request, context)
+
+    def _refusal(self) -> str:
+        return self._recovery.refusal or self._founding.refusal or self._outdated.refusal
 
 
 async def _refuse(reason: str) -> None:

@@ -18,7 +18,7 @@ from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.admin import join_client as places
 from kvstore.service.admin.join_client import AssignedIdentity, Origin
-from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
+from kvstore.service.admin.rejoin import RejoinQuery, rejoin_requester
 
 QUERY = RejoinQuery(NodeId("n2"), ReplicaId(2), incarnation=22, new_incarnation=44, level=LEVEL)
 GRANTED = pb.RejoinResponse(
@@ -85,7 +85,9 @@ def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def rejoin(nodes: Nodes, *endpoints: str) -> AssignedIdentity:
-    return await request_rejoin(QUERY, endpoints, nodes.open, Random(1), Origin())
+    return await rejoin_requester(QUERY, nodes.open, Origin()).request_until_decided(
+        endpoints, Random(1)
+    )
 
 
 async def test_a_rejoin_returns_the_new_replica_id_and_the_addresses_of_all_nodes() -> None:
@@ -122,11 +124,6 @@ async def test_a_refused_rejoin_is_not_retried() -> None:
     assert nodes.is_open == 0
 
 
-async def test_a_rejoin_without_endpoints_fails_because_it_may_be_the_last_copy() -> None:
-    with pytest.raises(ConfigurationError, match="may be the last copy"):
-        await rejoin(Nodes())
-
-
 @pytest.mark.parametrize(
     "origin", [Origin("another cluster"), Origin("the cluster", (RecoveryRecord(10, 1),))]
 )
@@ -135,4 +132,4 @@ async def test_a_cluster_that_does_not_continue_the_damaged_data_cannot_replace_
 ) -> None:
     nodes = Nodes(a=[lambda _request: GRANTED, fails(Code.FAILED_PRECONDITION, "asked again")])
     with pytest.raises(ConfigurationError, match="asked again"):
-        await request_rejoin(QUERY, ["a"], nodes.open, Random(1), origin)
+        await rejoin_requester(QUERY, nodes.open, origin).request_until_decided(["a"], Random(1))

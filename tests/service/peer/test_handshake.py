@@ -11,8 +11,10 @@ from kvstore.cluster.ids import NodeId, PartitionId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
 from kvstore.cluster.partition.meta import ReplaceReplica, apply
+from kvstore.cluster.watermarks import LogProgress, Run
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.service.peer.handshake import PeerHandshakes
+from kvstore.service.peer.watermarks import PeerWatermarks
 
 NODES = {"n1": "a:1", "n2": "b:1", "n3": "c:1"}
 ONE, TWO, THREE, FOUR, FIVE = map(ReplicaId, (1, 2, 3, 4, 5))
@@ -65,6 +67,13 @@ class HandshakeHarness:
             cluster_id=lambda: cluster_id if cluster_map is None else cluster_map.cluster_id,
             has_recent_contact=lambda peer: peer in self.in_contact,
             on_incarnation_mismatch=self.unknown.append,
+            watermarks=PeerWatermarks(
+                LogProgress((Run(1, 1),), 0),
+                {},
+                has_meta_leader=bool,
+                on_outdated=self.unknown.append,
+                on_left_behind=self.unknown.append,
+            ),
         )
         if cluster_map is not None:
             self.follow(cluster_map)
@@ -141,7 +150,8 @@ def test_the_order_of_the_initial_nodes_does_not_matter() -> None:
 
 
 def test_a_handshake_has_the_senders_address_and_the_incarnations_of_both_nodes() -> None:
-    assert HandshakeHarness(cluster_map=FIRST_MAP).handshake_for(TWO) == PeerHandshake(
+    handshake = HandshakeHarness(cluster_map=FIRST_MAP).handshake_for(TWO)
+    assert replace(handshake, progress=None) == PeerHandshake(
         "the cluster", 11, 22, "a:1", LEVEL, process=1
     )
     assert HandshakeHarness("the cluster").handshake_for(TWO) == PeerHandshake(

@@ -13,7 +13,7 @@
 - Nodes that come and go (profile `elastic`): new ones join; others are drained, removed, declared
   dead or replaced; rebalancing is paused.
 - Copied data: a second process with the data of a node starts beside it, at another address or with
-  the same settings.
+  the same settings. A copy starts when it is outdated, in the node's place or beside it.
 - Clients: cancel calls, have short deadlines, vanish and return.
 - Moves: partitions get other members, and some moves are reverted (profile `moves`).
 - Snapshots (profile `transfers`): moves with slow snapshots, whose receivers and senders are killed
@@ -35,6 +35,7 @@ from kvstore.proof.simulation.faults import (  # noqa: F401 - for KINDS
     moves,
     network,
     nodes,
+    outdated,
     reshaping,
 )
 from kvstore.proof.simulation.faults.context import FAULT_KINDS

@@ -1,0 +1,6 @@
+"""Keeps an outdated copy of a node's data out of the cluster (cluster/watermarks.py).
+
+`recorder.py` announces the progress of the commit log, and saves the watermarks. `guard.py` takes a
+node out of its groups once it is known to be outdated, and decides what becomes of the node.
+`files.py` has the two files that they keep.
+"""

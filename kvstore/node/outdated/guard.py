@@ -1,0 +1,184 @@
+"""Takes a node with outdated data out of its groups, and decides what becomes of the node.
+
+The node neither sends nor accepts Raft messages, also after a restart. It keeps running, and leaves
+its data alone, because all volumes may have been rolled back, and `kvstore recover` then needs it.
+Once a second, the node looks at the cluster:
+
+| the node finds that | it then |
+| --- | --- |
+| the cluster has replaced or removed it | exits, as any such node does |
+| another process runs as this node | exits |
+| one of its groups has no leader | waits |
+| the cluster knows it at another address | exits |
+| the cluster reaches this process | sets its data aside, and rebuilds them |
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import structlog
+
+from kvstore.client.admin.status_fetch import leaders_in
+from kvstore.client.transport.channel import STATUS, try_call_nodes
+from kvstore.cluster.errors import OUTDATED_COPY
+from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
+from kvstore.errors import ConfigurationError, CorruptionError
+from kvstore.generated.kvstore.v1 import admin_pb2
+from kvstore.net.wire.map import map_from_wire
+from kvstore.node.dependencies import NodeDependencies
+from kvstore.node.joining.arrival import newest_map
+from kvstore.node.outdated.files import read_outdated, write_outdated
+from kvstore.node.peers import Peers
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.replica.host import Host
+from kvstore.service.admin.rejoin import why_groups_need
+from kvstore.service.peer.handshake import describe_removal
+
+_INTERVAL_MS: Final = 1000
+_ADVICE: Final = (
+    "Start the other nodes. Once they serve without the copy, it rebuilds its data or exits. If"
+    " they are lost, or all volumes were rolled back, run `kvstore recover --rolled-back`"
+)
+
+_log: Final = structlog.get_logger("kvstore.node")
+
+
+class OutdatedGuard:
+    """Keeps the node out of its groups from the moment when its data are known to be outdated."""
+
+    def __init__(
+        self,
+        host: Host,
+        peers: Peers,
+        log_folder: str,
+        settings: NodeSettings,
+        dependencies: NodeDependencies,
+        uptime_s: Callable[[], float],
+        on_removed: Callable[[str], None],
+    ) -> None:
+        """Call this before any link to a peer opens. `on_removed` gets the reason if the cluster
+        has replaced or removed the node."""
+        self._host = host
+        self._peers = peers
+        self._log_folder = log_folder
+        self._settings = settings
+        self._dependencies = dependencies
+        self._uptime_s = uptime_s
+        self._on_removed = on_removed
+        self._interval_ticks = max(1, _INTERVAL_MS // settings.tick_ms)
+        self._task: asyncio.Task[None] | None = None
+        self._reason = read_outdated(dependencies.files, log_folder)
+        self._is_marked = bool(self._reason)
+        self.refusal = ""
+        """Why this node refuses peers and calls on keys; empty unless its data are outdated."""
+        if self._reason:
+            self._leave_groups()
+
+    def on_outdated(self, reason: str) -> None:
+        """Takes the node out of its groups for good. `reason` names the evidence."""
+        if not self._reason:
+            self._reason = reason
+            self._leave_groups()
+            self._mark()
+
+    def on_left_behind(self, reason: str) -> None:
+        """Stops the node, whose data may have writes that the cluster has lost in a rollback."""
+        self._host.fail(
+            ConfigurationError(
+                f"the data in {self._settings.data_dir} may have acknowledged writes that the other"
+                f" nodes lack: {reason}. Keep this directory, start the node on an empty one with"
+                " --rejoin, and then run `kvstore recover --rolled-back`"
+            )
+        )
+
+    def warnings(self) -> list[str]:
+        """Returns the warnings for the status: of this node, and of outdated copies that run
+        instead of a peer."""
+        if self.refusal:
+            return [self.refusal]
+        return [
+            f"{reason}, and is refused. {_ADVICE}"
+            for peer, reason in self._peers.watermarks.refused.items()
+            if not self._host.contacts.is_alive(peer)
+        ]
+
+    def tick(self) -> None:
+        """Starts a look at the cluster if one is due. Call this after the host's tick."""
+        own = self._host.meta.map
+        if not self._reason or own is None or self._host.ticks % self._interval_ticks:
+            return
+        self._mark()
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._look_at_cluster(own))
+
+    def close(self) -> None:
+        """Cancels the look at the cluster that is in progress."""
+        if self._task is not None:
+            self._task.cancel()
+
+    def _leave_groups(self) -> None:
+        self.refusal = f"this node {OUTDATED_COPY} ({self._reason}), and takes no part. {_ADVICE}"
+        self._peers.disconnect(self.refusal)
+        _log.critical("the node's data are outdated", reason=self.refusal)
+
+    def _mark(self) -> None:
+        """Keeps the node out of its groups after a restart too. If the disk is full, a later tick
+        tries again."""
+        if not self._is_marked:
+            with suppress(OSError):
+                write_outdated(self._dependencies.files, self._log_folder, self._reason)
+                self._is_marked = True
+
+    async def _look_at_cluster(self, own: ClusterMap) -> None:
+        newest = await self._fetch_newest_map(own)
+        if newest is None:
+            return
+        node = newest.replica(self._peers.me)
+        if node is not None:
+            await self._give_way(newest, node)
+        elif newest.has_replaced(self._peers.me):
+            self._on_removed(describe_removal(newest, self._peers.me))
+
+    async def _fetch_newest_map(self, own: ClusterMap) -> ClusterMap | None:
+        """Returns the newest map that a peer has, unless that map has missed a recovery."""
+        known = dict.fromkeys((*self._peers.candidate_addresses(), *self._settings.other_addresses))
+        message = await newest_map(known, self._dependencies.open_channel, own.cluster_id)
+        if message is None or message.recovery_index < own.recovery_index:
+            return None
+        try:
+            return map_from_wire(message)
+        except InvalidMap:
+            return None
+
+    async def _give_way(self, newest: ClusterMap, node: NodeInfo) -> None:
+        """Stops the node if the cluster, whose `newest` map lists it as `node`, can do without."""
+        addresses, request = [each.address for each in newest.nodes], admin_pb2.StatusRequest()
+        earliest_s = self._uptime_s()
+        responses = await try_call_nodes(
+            self._dependencies.open_channel, addresses, STATUS, request
+        )
+        statuses = [each for each in responses if each and each.cluster_id == newest.cluster_id]
+        holder = next((each for each in statuses if each.replica_id == node.replica), None)
+        if holder is not None and not earliest_s <= holder.uptime_s <= self._uptime_s():
+            self._exit(f"node {node.node_id} is already running at {node.address}")
+            return
+        others = [each for each in statuses if each is not holder]
+        if why_groups_need(newest, node.replica, leaders_in(others)):
+            return
+        if holder is not None:
+            self._host.fail(CorruptionError(f"this node {OUTDATED_COPY}: {self._reason}"))
+        elif node.address != self._settings.advertised_address:
+            self._exit(f"the cluster knows node {node.node_id} at {node.address}")
+
+    def _exit(self, finding: str) -> None:
+        self._host.fail(
+            ConfigurationError(
+                f"this node {OUTDATED_COPY} in {self._settings.data_dir}, and {finding}. If this"
+                " machine is retired, disable its service. If the newer data are lost, move these"
+                " away, and start the node with --rejoin"
+            )
+        )

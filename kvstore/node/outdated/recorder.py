@@ -1,0 +1,91 @@
+"""Announces the progress of the commit log to the peers, and saves the watermarks.
+
+No request waits for either. The announcement follows the log once a tick, and the file follows the
+watermarks on a thread of its own, only if they have changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from kvstore.commitlog.commit_log import CommitLog
+from kvstore.node.outdated.files import SavedWatermarks
+from kvstore.replica.host import Host
+from kvstore.service.peer.watermarks import PeerWatermarks
+from kvstore.system.environment import Worker
+
+SAVE_INTERVAL_MS: Final = 2000
+"""The shortest time between two writes of the watermarks, apart from the first ones of a run."""
+
+
+class WatermarkRecorder:
+    """Keeps the node's announcement and the file of watermarks up to date."""
+
+    def __init__(
+        self,
+        host: Host,
+        log: CommitLog,
+        watermarks: PeerWatermarks,
+        write: Callable[[SavedWatermarks], None],
+        worker: Worker,
+        tick_ms: int,
+    ) -> None:
+        """`write` replaces the file, and runs on `worker`."""
+        self._host = host
+        self._log = log
+        self._watermarks = watermarks
+        self._write = write
+        self._worker = worker
+        self._interval_ticks = max(1, SAVE_INTERVAL_MS // tick_ms)
+        self._due_tick = 0
+        self._is_saving = False
+        self._saved: SavedWatermarks | None = None
+        """What this run has last made durable."""
+
+    def tick(self) -> None:
+        """Updates the announcement, and starts a write if one is due."""
+        self._announce()
+        if self._is_saving or self._host.ticks < self._due_tick:
+            return
+        current = self._current()
+        self._due_tick = self._host.ticks + self._interval_ticks
+        if current != self._saved:
+            self._is_saving = True
+            self._worker.submit(partial(self._write, current), partial(self._on_saved, current))
+
+    def save_at_stop(self) -> None:
+        """Starts a last write, for which closing the worker waits."""
+        current = self._current()
+        if current != self._saved:
+            self._worker.submit(partial(self._write, current), lambda _outcome: None)
+
+    def _announce(self) -> None:
+        progress = self._watermarks.progress
+        # Until the file names this run, the next one would credit its batches to the run before.
+        if self._saved is not None and progress.synced_batch != self._log.synced_batch:
+            progress = replace(progress, synced_batch=self._log.synced_batch)
+        run = progress.runs[-1].id
+        if progress.served_run != run and self._has_all_leaders():
+            progress = replace(progress, served_run=run)
+            self._due_tick = 0
+        self._watermarks.progress = progress
+
+    def _has_all_leaders(self) -> bool:
+        if self._host.meta.map is None:
+            return False
+        return all(replica.leader is not None for replica in self._host.replicas.values())
+
+    def _current(self) -> SavedWatermarks:
+        progress = self._watermarks.progress
+        return SavedWatermarks(progress.runs, progress.served_run, {**self._watermarks.by_replica})
+
+    def _on_saved(self, saved: SavedWatermarks, outcome: BaseException | None) -> None:
+        """Ignores a disk that is full or fails, which the commit log reports."""
+        self._is_saving = False
+        if outcome is None:
+            self._saved = saved
+        elif not isinstance(outcome, OSError):
+            self._host.fail(outcome)

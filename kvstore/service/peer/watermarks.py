@@ -1,0 +1,162 @@
+"""Exchanges watermarks in handshakes, and acts on the comparison (cluster/watermarks.py).
+
+Both ends compare: a node checks each peer's log against the watermark that it keeps of that peer,
+and its own log against the watermark that the peer reports. The node with the watermark is the
+*witness*.
+
+| the log is | its node | the witness |
+| --- | --- | --- |
+| outdated | leaves all its groups | refuses the node |
+| outdated, but the cluster has gone on with it | refuses the witness | exits, and keeps its data |
+| the same, and the witness has gone on too | accepts the witness | warns, and accepts the node |
+| possibly the last copy of some data | is not checked | keeps no watermark |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final
+
+import structlog
+
+from kvstore.cluster.errors import OUTDATED_COPY
+from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.cluster.partition.meta import why_data_is_needed
+from kvstore.cluster.watermarks import LogProgress, Verdict, Watermark, compare
+from kvstore.net.wire.peer import PeerHandshake
+from kvstore.service.peer.rejection import HandshakeRejection
+
+_log: Final = structlog.get_logger("kvstore.node")
+
+
+class PeerWatermarks:
+    """The watermarks of a node's peers, and the progress of its own commit log.
+
+    A node without a cluster map announces and checks nothing, because it does not know the
+    cluster's last recovery, at which all logs have begun anew.
+    """
+
+    def __init__(
+        self,
+        progress: LogProgress,
+        stored: Mapping[ReplicaId, Watermark],
+        *,
+        has_meta_leader: Callable[[], bool],
+        on_outdated: Callable[[str], None],
+        on_left_behind: Callable[[str], None],
+    ) -> None:
+        """`on_outdated` is called if this node's log is outdated, and `on_left_behind` if the
+        cluster has gone on with the outdated log of a peer. Both get the reason."""
+        self.progress = progress
+        """What this node announces."""
+        self.by_replica: Final = dict(stored)
+        self.refused: Final[dict[ReplicaId, str]] = {}
+        """Why each peer was refused as outdated, until it is accepted again or replaced."""
+        self._has_meta_leader = has_meta_leader
+        self._on_outdated = on_outdated
+        self._on_left_behind = on_left_behind
+        self._map: ClusterMap | None = None
+        self._is_checked: dict[ReplicaId, bool] = {}
+        self._reported: dict[ReplicaId, Watermark | None] = {}
+        """The watermark of this node at each peer that it has accepted since its start."""
+
+    def update_map(self, cluster_map: ClusterMap) -> None:
+        """Switches to a new cluster map, and forgets the replicas that have left the cluster."""
+        self._map = cluster_map
+        self._is_checked.clear()
+        for known in (self.by_replica, self.refused, self._reported):
+            for replica in [each for each in known if cluster_map.has_replaced(each)]:
+                del known[replica]
+
+    def progress_for(self, peer: ReplicaId) -> LogProgress | None:
+        """Returns this node's progress, without the runs that `peer` is known not to need."""
+        if self._map is None:
+            return None
+        if peer not in self._reported:
+            return self.progress
+        runs, watermark = self.progress.runs, self._reported[peer]
+        # The current run may have written nothing, so a first watermark can need the one before.
+        needed = runs[-2:]
+        if watermark is not None:
+            needed = tuple([run for run in runs if run.id >= watermark.run])
+        return replace(self.progress, runs=needed or runs)
+
+    def watermark_of(self, peer: ReplicaId) -> Watermark | None:
+        """Returns the watermark that the log of `peer` must contain, if there is one."""
+        cluster_map = self._map
+        if cluster_map is None:
+            return None
+        if peer not in self._is_checked:
+            self._is_checked[peer] = not why_data_is_needed(cluster_map, peer)
+        return self.by_replica.get(peer) if self._is_checked[peer] else None
+
+    def check_own_log(
+        self, sender: ReplicaId, handshake: PeerHandshake
+    ) -> HandshakeRejection | None:
+        """Rejects `sender` if this node's log lacks the watermark in its `handshake`."""
+        cluster_map, watermark = self._map, handshake.receiver_watermark
+        if cluster_map is None or watermark is None:
+            return None
+        if handshake.recovery_index < cluster_map.recovery_index:
+            return None  # the watermark is of the log that a recovery has replaced
+        lacks_recovery = handshake.recovery_index > cluster_map.recovery_index
+        verdict = compare(self.progress, watermark, lacks_recovery=lacks_recovery)
+        if verdict is Verdict.CURRENT:
+            return None
+        reason = f"{_name_of(cluster_map.replica(sender), sender)} has seen newer data of this node"
+        if verdict is Verdict.OUTDATED:
+            self._on_outdated(reason)
+        return HandshakeRejection(reason)
+
+    def check_peer_log(
+        self, sender: ReplicaId, handshake: PeerHandshake
+    ) -> HandshakeRejection | None:
+        """Rejects `sender` if its log lacks its watermark."""
+        verdict = self._judge(sender, handshake)
+        if verdict is Verdict.CURRENT or self._map is None:
+            return None
+        name = _name_of(self._map.replica(sender), sender)
+        if verdict is Verdict.OUTDATED:
+            reason = f"{name} {OUTDATED_COPY}"
+            self.refused[sender] = (
+                f"{reason} at {handshake.address}" if handshake.address else reason
+            )
+            return HandshakeRejection(reason, is_permanent=True)
+        reason = f"{name} was rolled back to older data, and the cluster has gone on with them"
+        if sender in self._reported and self._has_meta_leader():
+            _log.critical("acknowledged writes may have been lost", reason=reason)
+            del self.by_replica[sender]
+            return None
+        self._on_left_behind(reason)
+        return HandshakeRejection(reason)
+
+    def record_accepted(self, sender: ReplicaId, handshake: PeerHandshake) -> None:
+        """Raises the watermark of `sender`, whose `handshake` has passed all checks."""
+        cluster_map, progress = self._map, handshake.progress
+        if cluster_map is None or cluster_map.replica(sender) is None:
+            return
+        self._reported[sender] = handshake.receiver_watermark
+        self.refused.pop(sender, None)
+        if progress is None or handshake.recovery_index != cluster_map.recovery_index:
+            return
+        before, watermark = self.watermark_of(sender), progress.watermark()
+        if watermark is not None and (before is None or watermark.batch > before.batch):
+            self.by_replica[sender] = watermark
+
+    def _judge(self, sender: ReplicaId, handshake: PeerHandshake) -> Verdict:
+        cluster_map, progress = self._map, handshake.progress
+        watermark = self.watermark_of(sender)
+        if cluster_map is None or progress is None or watermark is None:
+            return Verdict.CURRENT
+        if handshake.recovery_index > cluster_map.recovery_index:
+            return Verdict.CURRENT  # a recovery has replaced the log
+        if progress.runs[-1].id == watermark.run:
+            return Verdict.CURRENT  # the two streams of one run can overtake each other
+        lacks_recovery = handshake.recovery_index < cluster_map.recovery_index
+        return compare(progress, watermark, lacks_recovery=lacks_recovery)
+
+
+def _name_of(node: NodeInfo | None, replica: ReplicaId) -> str:
+    return f"replica {replica}" if node is None else f"node {node.node_id}"

@@ -1,0 +1,96 @@
+"""Snapshots of the volumes of simulated nodes, and the steps that tests of such copies share."""
+
+from __future__ import annotations
+
+from kvstore import KVStoreError
+from kvstore.client.admin.health import summarize_health
+from kvstore.client.admin.recovery.steps import ClusterRecovery
+from kvstore.cluster.errors import OUTDATED_COPY
+from kvstore.node.outdated.recorder import SAVE_INTERVAL_MS
+from kvstore.proof.simulation.node import SimulatedNode
+from tests.simulation.careless.site import Service
+
+SAVED_S = 2 * SAVE_INTERVAL_MS / 1000
+"""After this time, the peers have saved a node's watermark."""
+
+
+def start_with_old_value(site):
+    site.start()
+    site.admin = site.program(timeout_s=30)
+    site.heal()
+    put(site, "old")
+
+
+def put(site, value):
+    """Writes `value` to the key of these tests, and waits until the watermarks are saved."""
+    site.admin.run(site.admin.kv.put("key", value))
+    site.wait(SAVED_S)
+
+
+def get(site, timeout_s=30):
+    """Returns the value that a new client reads, or None if its get fails."""
+    program = site.program(timeout_s=timeout_s)
+    try:
+        return program.run(program.kv.get("key")).decode()
+    except KVStoreError:
+        return None
+
+
+def snapshot(machine):
+    return machine.files.copy(), machine.engine.after_crash()
+
+
+def roll_back(machine, volume):
+    machine.kill()
+    machine.was_rolled_back = True
+    machine.files, machine.engine = volume[0].copy(), volume[1].after_crash()
+
+
+def move(site, machine):
+    """Moves a node to a new address with a copy of its data. Returns the stopped old machine."""
+    site.stop(machine)
+    old = SimulatedNode(site.cluster, f"old-{machine.name}", machine.replica_id, machine.settings)
+    old.files, old.engine = snapshot(machine)
+    old.was_rolled_back = True
+    old.process = Service(site.cluster, old)
+    site.cluster.copies[old.name] = old
+    machine.change_address(f"new-{machine.name}:7001")
+    site.cluster.machine_by_address[old.original_address] = old.name
+    machine.start()
+    site.heal()
+    return old
+
+
+def is_outdated(machine):
+    return machine.running is not None and machine.running.is_outdated
+
+
+def has_kept_its_data(machine):
+    return not (machine.files.exists("/data/DAMAGED") or machine.files.exists("/data/set-aside"))
+
+
+def was_anyone_refused(site):
+    return any(OUTDATED_COPY in str(line) or line["log_level"] == "critical" for line in site.log)
+
+
+def status_text(site):
+    """Returns the summary that `kvstore status` prints. The cluster must not count as healthy."""
+    program = site.program(timeout_s=30)
+    status = program.run(program.kv.status())
+    assert not status.is_healthy
+    summary = summarize_health(status)
+    return " ".join((summary.sentence, *summary.more))
+
+
+def recover_from_rollback(site, lost=()):
+    """Runs `kvstore recover --rolled-back`."""
+    program = site.program(timeout_s=30)
+    recovery = ClusterRecovery(
+        program.kv._core, lost, lambda: program.wall_ms() * 1000, is_rolled_back=True
+    )
+
+    async def recover():
+        frozen = await recovery.freeze(await recovery.survey(), print)
+        await recovery.thaw(frozen, recovery.plan(frozen), print, keep_tokens=False)
+
+    program.run(recover())
