@@ -288,7 +288,8 @@ $(RELEASED)/.ready: $(VENV)/pyvenv.cfg
 
 test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an earlier release under load (8 minutes; RELEASE=)
 	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
-		tests/compat/test_rolling_upgrade.py tests/compat/test_shared_backup.py -m chaos -k '$(UPGRADES)'
+		tests/compat/test_rolling_upgrade.py tests/compat/test_downgrade.py \
+		tests/compat/test_shared_backup.py -m chaos -k '$(UPGRADES)'
 
 test-installation: $(READY_DEV) ### Run the README's commands with the wheel, and with an installation from git (2 minutes)
 	$(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos

@@ -8,6 +8,7 @@ drill.py         two sites with TLS and users, a continuous backup and a mirror
 application.py   the program whose data are at stake
 ledger.py        what the program has had acknowledged, and when
 commands.py      runs the operator's commands
+procedures/      drills of a cluster's ordinary life
 ```
 
 A seed fixes the application's writes and the operator's choices, but not the timing. After a

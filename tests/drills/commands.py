@@ -29,6 +29,9 @@ _FORKS.set_forkserver_preload(
         "kvstore.cli.standby.mirror_jobs",
         "kvstore.cli.standby.switch_jobs",
         "kvstore.cli.admin.users",
+        "kvstore.cli.admin.cluster",
+        "kvstore.node.certificate_watch",
+        "kvstore.node.process",
         "kvstore.cli.history.listing",
         "kvstore.cli.process.redis_process",
         "kvstore.client.admin.recovery.steps",
@@ -38,7 +41,9 @@ _FORKS.set_forkserver_preload(
 )
 
 
-def _become_command(words: Sequence[str], variables: Mapping[str, str], stem: Path) -> None:
+def _become_command(
+    words: Sequence[str], variables: Mapping[str, str], stem: Path, python: str
+) -> None:
     gc.freeze()  # a collection would copy all inherited memory
     os.chdir(stem.parent.parent)
     for name in [each for each in os.environ if each.startswith("KVSTORE_")]:
@@ -46,6 +51,8 @@ def _become_command(words: Sequence[str], variables: Mapping[str, str], stem: Pa
     os.environ.update(variables)
     for number, suffix in ((1, ".out"), (2, ".err")):
         os.dup2(os.open(stem.with_suffix(suffix), os.O_WRONLY | os.O_APPEND), number)
+    if python:
+        os.execv(python, [python, "-P", "-m", "kvstore", *words])
     sys.argv = ["kvstore", *words]
     sys.exit(main())
 
@@ -53,11 +60,11 @@ def _become_command(words: Sequence[str], variables: Mapping[str, str], stem: Pa
 class Job:
     """A command that runs, or has run."""
 
-    def __init__(self, line: str, variables: Mapping[str, str], stem: Path) -> None:
+    def __init__(self, line: str, variables: Mapping[str, str], stem: Path, python: str) -> None:
         self.line, self._stem = line, stem
         for suffix in (".out", ".err"):
             stem.with_suffix(suffix).touch()
-        arguments = shlex.split(line), variables, stem
+        arguments = shlex.split(line), variables, stem, python
         self._process = _FORKS.Process(target=_become_command, args=arguments, daemon=True)
         self._process.start()
 
@@ -91,10 +98,13 @@ class Job:
         assert self.wait().code == 0, self
         return self
 
-    def stop(self, signum: signal.Signals = signal.SIGTERM) -> None:
+    def send(self, signum: signal.Signals) -> None:
         if self.code is None and self._process.pid:
             with suppress(ProcessLookupError):
                 os.kill(self._process.pid, signum)
+
+    def stop(self, signum: signal.Signals = signal.SIGTERM) -> None:
+        self.send(signum)
         self.wait()
 
 
@@ -106,15 +116,15 @@ class Shell:
         self.jobs: list[Job] = []
         (folder / "output").mkdir()
 
-    def start(self, line: str, *, token_file: str = "ada.token") -> Job:
-        """Starts `kvstore LINE`."""
+    def start(self, line: str, *, token_file: str = "ada.token", python: str = "") -> Job:
+        """Starts `kvstore LINE`, of the release that is installed for `python` if that is given."""
         variables = {
             "KVSTORE_TOKEN_FILE": token_file,
             "KVSTORE_TIMEOUT": "60",
             "TMPDIR": str(self.folder),
         }
         stem = self.folder / "output" / f"{len(self.jobs):03d}-{line.split(maxsplit=1)[0]}"
-        self.jobs.append(Job(line, variables, stem))
+        self.jobs.append(Job(line, variables, stem, python))
         return self.jobs[-1]
 
     def run(self, line: str, *, token_file: str = "ada.token") -> Job:
