@@ -182,12 +182,31 @@ def test_an_older_base_stays_if_a_newer_one_has_lost_the_increment_that_complete
     assert archive.state_at(3) == {b"a": b"2"}
 
 
+def test_an_older_base_stays_if_a_newer_one_is_cut_short(archive):
+    archive.add_base({b"a": b"1"})
+    newer = archive.add_base({b"a": b"1"})
+    newer.write_bytes(newer.read_bytes()[:-1])
+    assert archive.delete_old_files(now_s=100, keep_s=10) == 0
+
+
+def test_a_base_stays_while_the_wall_clock_calls_it_young(archive):
+    archive.add_base({b"a": b"1"})
+    archive.add_base({b"a": b"1"})
+    for _ in range(20):
+        archive.add_increment({})
+    archive.add_base({b"a": b"1"})
+    assert archive.delete_old_files(now_s=12, keep_s=10, is_clock_right=False) == 0
+    assert archive.delete_old_files(now_s=13, keep_s=10, is_clock_right=False) > 0
+
+
 def test_a_base_stays_if_no_mark_confirms_its_age(archive):
     archive.add_base({b"a": b"1"})
     archive.add_base({b"a": b"1"})
     for _ in range(20):
-        newest = archive.add_increment({})
-    newest.write_bytes(b"damaged")
+        archive.add_increment({})
+    archive.add_base({b"a": b"1"})
+    newest = max((archive.folder / "increments").rglob("*.*"))
+    newest.write_bytes(bytes(newest.stat().st_size))
     assert archive.delete_old_files(now_s=100, keep_s=10, is_clock_right=False) == 0
 
 

@@ -73,6 +73,23 @@ def test_a_key_that_was_put_and_deleted_after_a_gap_stays_deleted(empty_model, u
     assert (undo(mistake_ms, mistake_ms).code, empty_model.commits) == (6, 0)
 
 
+@pytest.mark.parametrize("damage", ["missing", "zeroed"])
+def test_later_writes_in_a_lost_increment_are_not_passed_over_in_silence(
+    empty_model, undo, mistake_ms, damage
+):
+    empty_model.put(b"deleted", b"again")
+    empty_model.delete(b"deleted")
+    empty_model.mark()
+    lost = empty_model.files[empty_model.number]
+    for _ in range(2):
+        empty_model.mark()
+    if damage == "missing":
+        lost.unlink()
+    else:
+        lost.write_bytes(bytes(lost.stat().st_size))
+    assert "put and deleted again" in undo(mistake_ms, mistake_ms).err
+
+
 @pytest.mark.parametrize("is_in_backup", [False, True])
 def test_neither_an_expiry_nor_a_repeated_row_is_a_later_write(empty_model, undo, is_in_backup):
     model = empty_model
