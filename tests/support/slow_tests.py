@@ -66,7 +66,7 @@ def mark_slow(items: Iterable[pytest.Item]) -> None:
         takes_long = "process" in marks or durations.function_of(item.nodeid) in listed
         if item.path in NEED_LARGE_PACKAGES or (takes_long and "smoke" not in marks):
             item.add_marker("slow")
-        if item.get_closest_marker("slow") and not may_have_slow_tests(item.path):
+        if marks & {"process", "slow"} and not may_have_slow_tests(item.path):
             raise pytest.UsageError(
                 f"CI would never run {item.nodeid}: write its marker `pytest.mark.process` or"
                 " `pytest.mark.slow` in its own file"
