@@ -12,5 +12,6 @@ writer.py            the program whose writes are at stake
 
 The procedures of a drill run one after another on the same cluster, so that each meets what the
 earlier ones have left behind. No acknowledged write may be lost, each claim of success must be true
-of the cluster map, a node that waits or exits must name the cause, and the cluster must end healthy.
+of the cluster map, a node that waits or exits must name the cause, and the cluster must end
+healthy.
 """
