@@ -103,6 +103,21 @@ def test_lost_writes_of_hashes_are_reapplied_after_their_keys_were_added(scene: 
     assert all(0 < each <= 1000 for each in scene.redis("TTL limited", "TTL brief"))
 
 
+def test_an_outdated_hash_without_pages_is_replaced_only_if_its_partition_is_named(
+    scene: Scene,
+) -> None:
+    scene.redis(create("h"))
+    with scene.rolled_back():
+        scene.redis("HSET h f000 lost")
+        scene.run("backup", "file.backup")
+    scene.kv.delete_many(scene.pages())
+    scene.recover()
+    scene.repair("file.backup", str((partition_of(scene, "h") + 1) % 4))
+    assert not scene.pages()
+    scene.repair("file.backup")
+    assert changed_fields(scene, "h") == {b"f000": b"lost"}
+
+
 def test_a_hash_that_has_some_of_its_newer_pages_does_not_go_back(scene: Scene) -> None:
     scene.redis(create("h"))
     scene.run("backup", "file.backup")
