@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvstore import Compare, ConditionFailed, KVStoreError, Put
-from tests.simulation.overload.load import CALLS, TIMEOUT_S, a_load, transfer
+from tests.simulation.overload.load import CALLS, TIMEOUT_S, a_load, listing, transfer
 from tests.simulation.overload.sudden import BURSTS, Toll, run, total
 
 pytestmark = pytest.mark.timeout(900)
@@ -102,6 +102,29 @@ def test_an_application_that_starts_after_a_batch_job_gets_its_share():
         load.calls.clear()
         load.offer(CALLS["update"], 15, 8, lambda: application)
         assert len(load.errors()) / len(load.calls) <= sum(job) / len(job)
+
+
+@pytest.mark.chaos
+@pytest.mark.xfail(
+    raises=AssertionError,
+    reason="one refusal makes the node crowded, and the clients' queue then keeps it crowded",
+)
+def test_a_busy_cluster_recovers_from_the_short_burst_of_a_visitor():
+    async def visit(kv, pick):
+        await asyncio.sleep(6)
+        for _ in range(2):
+            await asyncio.gather(*(listing(kv, pick) for _ in range(20)), return_exceptions=True)
+        return load.now_s
+
+    with a_load(151, partitions=6, seed=FIRST_SEED) as load:
+        for kv in load.clients:
+            load.run(kv.get_many([f"k{number}" for number in range(20)]))  # connects to all nodes
+        visitor, pick = load.clients.pop(), load.cluster.kernel.random("visitor").randrange
+        load.limit(0.04)
+        visiting = load.loop.create_task(visit(visitor, pick))
+        load.repeat(listing, len(load.clients), 24)
+        later = [each for each in load.calls if each.ended_s > visiting.result() + TIMEOUT_S + 2]
+        assert sum(bool(each.error) for each in later) <= len(later) / 20
 
 
 async def save(kv, pick):
