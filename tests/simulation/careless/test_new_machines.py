@@ -107,3 +107,14 @@ def test_the_removal_of_a_misspelt_name_is_refused(change):
         start(site)
         with pytest.raises(InvalidArgument, match="there is no node n33 in this cluster"):
             site.admin.run(site.admin.kv.reshape(change, "n33"))
+
+
+def test_machines_with_rejoin_create_no_cluster_after_all_disks_are_lost():
+    with a_site(auto_join=True, partitions=1) as site:
+        start(site)
+        for machine in site.machines:
+            machine.wipe("a new disk")
+            edit(machine, rejoin=True)
+            machine.start()
+        site.wait(15.0)
+        assert not any(machine.running for machine in site.machines)
