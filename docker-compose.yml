@@ -15,6 +15,7 @@ x-node: &node
   init: true
   restart: unless-stopped
   stop_grace_period: 30s
+  logging: {driver: json-file, options: {max-size: 10m, max-file: "5"}}
 
 x-environment: &environment
   KVSTORE_AUTO_JOIN: "true"
@@ -81,7 +82,8 @@ services:
     environment: {KVSTORE_ENDPOINTS: *endpoints, KVSTORE_BACKUP: *archive, TZ: "${TZ:-}"}
     volumes: ["backup:/var/lib/kvstore/data"]
     networks: [cluster]
-    healthcheck: {disable: true}
+    # The image's check is for nodes, and `up --wait` fails if it is only disabled.
+    healthcheck: {test: [CMD, "true"], interval: 3s}
 
 volumes:
   n1:

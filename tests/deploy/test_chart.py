@@ -154,8 +154,45 @@ def test_values_become_settings(everything: Manifests) -> None:
 
 
 def test_a_bare_on_or_off_which_yaml_reads_as_a_boolean_is_accepted() -> None:
-    settings = settings_of(render({"settings": {"traces": True, "tls": False}}), "kvstore-0")
-    assert (settings.traces, settings.tls) == ("on", "off")
+    given = {"traces": True, "tls": False, "relay": False, "auth": False}
+    settings = settings_of(render({"settings": given}), "kvstore-0")
+    assert (settings.traces, settings.tls, settings.relay) == ("on", "off", "off")
+    assert (settings.auth, "auth" in settings.model_fields_set) == ("off", True)
+
+
+def notes_for(values: Mapping[str, object]) -> str:
+    installed = helm("install", "kvstore", "--dry-run=client", values=values)
+    assert installed.returncode == 0, installed.stderr
+    return " ".join(installed.stdout.partition("NOTES:")[2].split())
+
+
+def test_the_notes_advise_no_upgrade_that_drops_the_other_values() -> None:
+    assert "--set" not in notes_for({})
+
+
+def test_the_notes_say_if_there_are_fewer_copies_than_were_asked_for() -> None:
+    assert "configure --replicas 5" in notes_for({"replicaCount": 5, "replicationFactor": 5})
+    assert "WARNING" not in notes_for({"replicaCount": 5, "replicationFactor": 5, "founders": 5})
+    assert "WARNING" not in notes_for({"replicaCount": 1, "founders": 1})
+
+
+def test_the_notes_say_that_only_an_explicit_setting_turns_logins_off() -> None:
+    encrypted = {"tls": {"secretName": "certs"}}
+    assert "unless they have required logins before" in notes_for(encrypted)
+    assert "unless" not in notes_for({**encrypted, "settings": {"auth": False}})
+
+
+def test_a_new_cluster_can_get_another_directory_for_its_continuous_backup() -> None:
+    values = {"enabled": True, "claimName": "backups", "directory": "second"}
+    pod = pod_templates(render({"continuousBackup": values}))["Deployment/kvstore-archive"]
+    assert "/backups/second" in pod["spec"]["containers"][0]["args"]
+
+
+def test_a_restore_from_object_storage_gets_its_credentials_and_needs_no_claim() -> None:
+    values = {"credentialsSecretName": "aws", "args": ["s3://backups/shop"]}
+    pod = pod_templates(render({"restore": values}))["Job/kvstore-restore"]["spec"]
+    assert pod["containers"][0]["envFrom"] == [{"secretRef": {"name": "aws"}}]
+    assert [volume["name"] for volume in pod["volumes"]] == ["tmp"]
 
 
 def test_scaling_restarts_no_pod(default: Manifests) -> None:
@@ -383,6 +420,8 @@ def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:
         ({**EVERYTHING, "continuousBackup": TO_S3}, "continuousBackup.tokenSecretName"),
         ({"replicas": 5}, "replicas"),
         ({"settings": {"replicas": 5}}, "use the value replicationFactor"),
+        ({"settings": {"auth": "on"}}, "use the value auth.enabled"),
+        ({**EVERYTHING, "settings": {"auth": False}}, "use the value auth.enabled"),
         ({"settings": {"data-dir": "/data"}}, "sets settings.data-dir itself"),
         ({"podAnnotations": {"scrape": True}}, "podAnnotations"),
         ({"podLabels": {"app.kubernetes.io/name": "db"}}, "remove it from podLabels"),

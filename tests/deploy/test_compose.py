@@ -21,6 +21,12 @@ def test_each_image_is_built_by_exactly_one_service() -> None:
     assert sorted(built) == sorted({service["image"] for service in services})
 
 
+def test_every_service_rotates_its_log_and_has_a_check_that_up_can_wait_for() -> None:
+    for service in yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"].values():
+        assert "max-size" in service["logging"]["options"]
+        assert not service.get("healthcheck", {}).get("disable")
+
+
 def test_the_manual_explains_every_variable() -> None:
     variables = set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))
     explained = set(re.findall(r"`(\w+)`", (ROOT / "docs/reference/settings.md").read_text()))

@@ -92,7 +92,8 @@ tls:
   secretName: ""
 
 auth:
-  # Callers need a token or a certificate. Requires tls.secretName.
+  # Callers need a token or a certificate. Requires tls.secretName. To turn logins off again, also
+  # set `settings: {auth: off}`.
   enabled: false
   # Created or updated by each installation and upgrade, and never removed. For example:
   #   roles: {app: {read: [app/], write: [app/]}, root: {read: [""], write: [""], admin: true}}
@@ -159,6 +160,8 @@ continuousBackup:
   # Where the files go: either an existing PersistentVolumeClaim, or s3://BUCKET/PREFIX.
   claimName: ""
   url: ""
+  # The backup's directory in the claim. Empty: the release's name. A new cluster needs a new one.
+  directory: ""
   # For url: a Secret whose keys become variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
   # and AWS_ENDPOINT_URL.
   credentialsSecretName: ""
@@ -176,6 +179,8 @@ continuousBackup:
 restore:
   claimName: ""
   args: []
+  # For a backup in s3://, in place of claimName: as continuousBackup.credentialsSecretName.
+  credentialsSecretName: ""
   # With auth.enabled: a Secret whose key `token` belongs to an admin with rights to all keys.
   tokenSecretName: ""
 

@@ -155,8 +155,8 @@ and its key, which also give admin rights. A client gets only the CA's certifica
 
 {{/*
 A Job that runs a script with admin rights. Takes a dict: root, name and script, and optionally
-hook, suffix (of the Job's name), claimName (mounted as the working directory) and tokenSecretName
-(used instead of the nodes' certificate, which gives no rights to keys).
+hook, suffix (of the Job's name), claimName (mounted as the working directory), credentialsSecretName
+(whose keys become variables) and tokenSecretName (used instead of the nodes' certificate, which gives no rights to keys).
 */}}
 {{- define "kvstore.adminJob" -}}
 {{- $tls := list .root (ternary "node" "client" (not .tokenSecretName)) -}}
@@ -192,6 +192,10 @@ spec:
               valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token}}
             {{- end }}
             - {name: KVSTORE_TIMEOUT, value: "60"}
+          {{- with .credentialsSecretName }}
+          envFrom:
+            - secretRef: {name: {{ . | quote }}}
+          {{- end }}
           resources: {{- toYaml .root.Values.jobs.resources | nindent 12 }}
           {{- if .claimName }}
           workingDir: /backups

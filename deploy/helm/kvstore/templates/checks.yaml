@@ -36,7 +36,9 @@
 {{- $instead := dict "partitions" "partitions" "replicas" "replicationFactor" "auth" "auth.enabled" "initial_nodes" "founders" -}}
 {{- range $setting, $value := .Values.settings -}}
 {{- $key := $setting | replace "-" "_" | lower -}}
-{{- if hasKey $instead $key -}}
+{{- /* Nodes keep requiring logins if auth.enabled is merely left out, so only this turns them off. */ -}}
+{{- $endsLogins := and (eq $setting "auth") (has (toString $value) (list "off" "false")) (not $.Values.auth.enabled) -}}
+{{- if and (hasKey $instead $key) (not $endsLogins) -}}
 {{- fail (printf "the chart sets settings.%s itself: use the value %s instead" $setting (get $instead $key)) -}}
 {{- else if has $key (list "node_id" "listen" "advertise" "join" "auto_join" "data_dir" "metrics_listen") -}}
 {{- fail (printf "the chart sets settings.%s itself: remove it" $setting) -}}

@@ -1,5 +1,5 @@
 {{- define "kvstore.continuousBackupContainer" -}}
-{{- $destination := .values.url | default (printf "/backups/%s" (include "kvstore.name" .root)) -}}
+{{- $destination := .values.url | default (printf "/backups/%s" (.values.directory | default (include "kvstore.name" .root))) -}}
 {{- $cluster := last .source -}}
 args:
   - backup

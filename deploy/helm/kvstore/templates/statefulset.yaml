@@ -52,7 +52,7 @@ spec:
             {{- include "kvstore.tlsEnv" $node | nindent 12 }}
             {{- range $setting, $value := .Values.settings }}
             {{- /* YAML reads a bare on or off as a boolean. */}}
-            {{- if and (kindIs "bool" $value) (has $setting (list "tls" "traces")) }}
+            {{- if and (kindIs "bool" $value) (has $setting (list "auth" "relay" "tls" "traces")) }}
             {{- $value = ternary "on" "off" $value }}
             {{- end }}
             - name: KVSTORE_{{ $setting | replace "-" "_" | upper }}
