@@ -21,6 +21,7 @@ from kvstore.client.admin.status import (
     GroupStatus,
     NodeStatus,
     expected_replicas,
+    outdated_warnings,
     partitions_below,
     quorums_of,
 )
@@ -69,6 +70,8 @@ def lag_reason(before: ClusterStatus, now: ClusterStatus) -> str:
     all nodes accept writes, can vote, and have applied every entry that `before` shows as
     committed, and once all partitions have their replicas.
     """
+    if outdated := outdated_warnings(now):
+        return outdated[0]
     if reasons := [reason for node in now.nodes if (reason := node_reason(now, node))]:
         return "; ".join(reasons)
     if not now.is_healthy:

@@ -100,14 +100,13 @@ class OutdatedGuard:
         instead of a peer."""
         if self.refusal:
             return [self.refusal]
-        return [
-            f"{reason}, and is refused. {_ADVICE}"
-            for peer, reason in self._peers.watermarks.refused.items()
-            if not self._host.contacts.is_alive(peer)
-        ]
+        self._forget_harmless_copies()
+        refused = self._peers.watermarks.refused.values()
+        return [f"{reason}, and is refused. {_ADVICE}" for reason in refused]
 
     def tick(self) -> None:
         """Starts a look at the cluster if one is due. Call this after the host's tick."""
+        self._forget_harmless_copies()
         own = self._host.meta.map
         if not self._reason or own is None or self._host.ticks % self._interval_ticks:
             return
@@ -119,6 +118,12 @@ class OutdatedGuard:
         """Cancels the look at the cluster that is in progress."""
         if self._task is not None:
             self._task.cancel()
+
+    def _forget_harmless_copies(self) -> None:
+        """Forgets the copies of peers that are running, because such a copy exits by itself."""
+        refused = self._peers.watermarks.refused
+        for peer in [each for each in refused if self._host.contacts.is_alive(each)]:
+            del refused[peer]
 
     def _leave_groups(self) -> None:
         self.refusal = f"this node {OUTDATED_COPY} ({self._reason}), and takes no part. {_ADVICE}"

@@ -39,6 +39,9 @@ def test_the_old_machine_of_a_moved_node_exits_and_keeps_its_data():
         assert "node n2 is already running at new-n2:7001" in old.process.advice
         assert has_kept_its_data(old)
         assert (moved.running.me, get(site)) == (replica, "old")
+        moved.kill()
+        site.wait(3.0)
+        assert "outdated" not in status_text(site)
 
 
 def test_the_old_machine_exits_even_while_the_newer_one_is_down():
@@ -63,6 +66,7 @@ def test_the_status_names_an_old_machine_that_waits_for_leaders():
         old = move(site, n2)
         write_without(site, n3)
         n2.kill()
+        site.wait(2.0)
         old.start()
         site.wait(5.0)
         assert is_outdated(old)

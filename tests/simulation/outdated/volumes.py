@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvstore import KVStoreError
+from kvstore.client.admin.catching_up import lag_reason
 from kvstore.client.admin.health import summarize_health
 from kvstore.client.admin.recovery.steps import ClusterRecovery
 from kvstore.cluster.errors import OUTDATED_COPY
@@ -79,7 +80,9 @@ def status_text(site):
     status = program.run(program.kv.status())
     assert not status.is_healthy
     summary = summarize_health(status)
-    return " ".join((summary.sentence, *summary.more))
+    text = " ".join((summary.sentence, *summary.more))
+    assert (OUTDATED_COPY in lag_reason(status, status)) == (OUTDATED_COPY in text)
+    return text
 
 
 def recover_from_rollback(site, lost=()):
