@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore import PermissionDenied
+from kvstore import PermissionDenied, ReadOnly
 from kvstore.redis.core.glob import compile_glob
 from tests.redis.conftest import Commands
 
@@ -86,3 +86,19 @@ async def test_flushing_spares_other_databases_and_other_programs(filled: Comman
     assert sorted(filled.client.records) == [b"other", b"redis/10/a", b"redis/mine"]
     await filled("FLUSHALL ASYNC")
     assert sorted(filled.client.records) == [b"other", b"redis/mine"]
+
+
+async def test_a_flush_that_is_refused_after_it_has_deleted_keys_says_so(
+    filled: Commands, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    delete_range = filled.client.delete_range
+
+    async def refuse_database_2(start: bytes, end: bytes) -> int:
+        if start == b"redis/2/":
+            raise ReadOnly("the prefix is read-only")
+        return await delete_range(start=start, end=end)
+
+    monkeypatch.setattr(filled.client, "delete_range", refuse_database_2)
+    assert "UNKNOWN some keys may have been deleted" in await filled("FLUSHALL")
+    with pytest.raises(ReadOnly):
+        await filled("FLUSHALL")

@@ -59,17 +59,19 @@ class Archive:
             Increment(self._number, writer, time_ms, file.tell(), interruption).name, file
         )
 
-    def add_base(self, data) -> Path:
-        """Adds a base, and the empty increment that completes it."""
+    def add_base(self, data, *, increments=1) -> Path:
+        """Adds a base, and the empty increments that complete it."""
         file = io.BytesIO()
         encoder = BackupEncoder(file, self.folder)
         encoder.write_header(replace(header(1), is_snapshot=True, has_clocks=True))
         encoder.write_clocks([1000 * self._number])
         write_section(encoder, 0, 1, chunks_of(data, 0, 1))
         encoder.finish()
-        self.add_increment({})
+        first = self._number + 1
+        for _ in range(increments):
+            self.add_increment({})
         mark = self._number
-        return self._store(Base(mark, mark, 1, 1000 * mark, encoder.bytes).name, file)
+        return self._store(Base(mark, first, 1, 1000 * mark, encoder.bytes).name, file)
 
     def state_at(self, second: float | None) -> dict[bytes, bytes]:
         return state_at(self.folder, second and round(1000 * second), self.folder / "state")
@@ -170,12 +172,13 @@ def test_an_older_base_stands_in_for_a_damaged_one_and_is_not_deleted(archive):
 
 
 @pytest.mark.parametrize("damage", [zero_the_end, Path.unlink])
+@pytest.mark.parametrize("increments", [1, 3])
 def test_an_older_base_stays_if_a_newer_one_has_lost_the_increment_that_completes_it(
-    archive, damage
+    archive, damage, increments
 ):
     archive.add_base({b"a": b"1"})
     archive.add_increment({b"a": b"2"})
-    archive.add_base({b"a": b"2"})
+    archive.add_base({b"a": b"2"}, increments=increments)
     damage(max((archive.folder / "increments").rglob("*.*")))
     archive.add_increment({b"a": b"3"})
     assert archive.delete_old_files(now_s=100, keep_s=10) == 0

@@ -22,6 +22,10 @@ LATER_WRITES = {
     "a delete": lambda model: model.delete(b"b"),
     "a put of a deleted key": lambda model: model.put(b"gone", b"2"),
     "a put of a new key": lambda model: model.put(b"new", b"2"),
+    "a new key that is created again": lambda model: (
+        model.delete(b"new"),
+        model.put(b"new", b"15"),
+    ),
     "a delete of a new key": lambda model: model.delete(b"new"),
 }
 

@@ -46,3 +46,10 @@ def test_a_full_copy_of_several_batches_misses_no_key(sites: Sites, limit, monke
     monkeypatch.setattr(updates, limit, 3)
     sites.mirror_once(b"p/", overwrite=True)
     assert sites.contents(sites.kv.b) == EQUAL | MISSING | CHANGED | {b"q/b": b"other"}
+
+
+def test_a_full_copy_takes_over_the_ttl_of_a_key_whose_value_is_equal(sites: Sites) -> None:
+    sites.run(sites.kv.a.put("p/session", "v", ttl=3600))
+    sites.run(sites.kv.b.put("p/session", "v", ttl=100))
+    sites.mirror_once(b"p/", overwrite=True)
+    assert sites.run(sites.kv.b.ttl("p/session")) > 3000

@@ -189,3 +189,15 @@ def test_a_restore_refuses_a_write_that_follows_its_plan(sites: Sites, key, only
 def test_a_replacement_also_covers_a_write_that_follows_its_plan(sites: Sites, key, stays):
     sites.run(restore_around(sites.kv.a, Put(key, b"later"), only_add=False))
     assert sites.contents(sites.kv.a) == KEYS | ({key: b"later"} if stays else {})
+
+
+def test_an_equal_revision_in_another_clusters_backup_does_not_vouch_for_a_ttl(sites: Sites):
+    async def restore(kv: AsyncClient) -> None:
+        revision = (await kv.get_record("session")).mod_revision
+        with backup_table() as table:
+            table.add([(b"session", encode_record(b"v", 1, revision, revision, 3_600_000))])
+            await Replacement(table, b"", sites.kv.warnings.append).run(kv, lambda _done: None)
+
+    sites.run(sites.kv.a.put("session", "v", ttl=60))
+    sites.run(restore(sites.kv.a))
+    assert sites.run(sites.kv.a.ttl("session")) > 3000

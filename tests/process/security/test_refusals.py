@@ -17,7 +17,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pytest
 import redis
 
-from kvstore import AsyncClient, Client, Delete, LocalCluster, OutcomeUnknown, Tls
+from kvstore import AsyncClient, Client, Delete, LocalCluster, OutcomeUnknown, Tls, Unavailable
 from kvstore.client.admin.access import CHANGE_ACCESS, UserManager
 from kvstore.datatools.mirror.lineage import has_other_keys
 from tests.conftest import Command
@@ -181,15 +181,19 @@ def test_an_import_that_is_denied_midway_does_not_exit_as_if_nothing_was_applied
     assert "1 record" in denied.err
 
 
-@pytest.mark.parametrize("is_applied", [True, False])
+@pytest.mark.parametrize(("is_applied", "is_down"), [(True, False), (False, False), (False, True)])
 def test_a_token_is_printed_although_the_outcome_of_its_creation_was_unknown(
-    site: Site, monkeypatch: pytest.MonkeyPatch, is_applied: bool
+    site: Site, monkeypatch: pytest.MonkeyPatch, is_applied: bool, is_down: bool
 ) -> None:
     old, call = site.add_user("ada", "--admin"), UserManager._call
+    lost = []
 
     async def lose_reply(users: UserManager, method: Any, request: Any) -> Any:
+        if is_down and lost:
+            raise Unavailable("no node responds")
         if method is not CHANGE_ACCESS:
             return await call(users, method, request)
+        lost.append(request)
         if is_applied:
             await call(users, method, request)
         raise OutcomeUnknown("the connection was lost")

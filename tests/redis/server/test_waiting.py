@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from kvstore import HistoryGone, PermissionDenied, Unavailable
+from kvstore.redis.server import execution
 from kvstore.redis.server.gateway import RedisGateway
 from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
 from tests.redis.server.conftest import Peer
@@ -59,6 +60,19 @@ async def test_a_waiter_that_has_just_arrived_overtakes_nobody(
         await peer("RPUSH jobs a")
         assert (await first.received(), await second.received()) == ([[b"jobs", b"a"]], []), steps
         second.close()
+
+
+async def test_a_waiter_that_must_let_an_earlier_command_go_first_is_served_afterwards(
+    gateway: RedisGateway, peer: Peer, kv: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(execution, "_ARRIVALS", iter((1, 3, 2)))  # as after an outage
+    await peer("RPUSH model a")
+    await blocked(gateway, "BLMOVE jobs taken LEFT RIGHT 0")
+    last = await blocked(gateway, "BLPOP taken 0")
+    monkeypatch.setattr(kv, "_report", lambda *_change: None)  # the watches lag behind
+    kv.write(b"redis/0/jobs", kv.records[b"redis/0/model"].value)
+    await blocked(gateway, "BLPOP jobs 0")
+    assert await last.received() == [[b"taken", b"a"]]
 
 
 async def test_a_blocking_command_times_out_and_the_pipeline_continues(peer: Peer) -> None:

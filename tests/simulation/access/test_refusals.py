@@ -7,7 +7,15 @@ from typing import Any
 
 import pytest
 
-from kvstore import BatchFailed, Compare, KVStoreError, Outcome, PermissionDenied, Put
+from kvstore import (
+    BatchFailed,
+    Compare,
+    KVStoreError,
+    Outcome,
+    OutcomeUnknown,
+    PermissionDenied,
+    Put,
+)
 from kvstore.client.admin.access import GET_ACCESS, UserManager
 from kvstore.client.rights import GET_RIGHTS
 from kvstore.client.scan import range_ops
@@ -60,6 +68,18 @@ def test_a_range_delete_that_loses_its_right_midway_says_what_it_has_deleted(
         site.result(deleting)
     assert refusal.value.outcome is Outcome.UNKNOWN
     assert owner.run(owner.kv.count(prefix="shop/")) == 6
+
+
+def test_a_range_delete_with_one_key_in_doubt_does_not_claim_to_have_deleted_nothing(
+    owner: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail_all(arguments: dict[bytes, bytes], _submit: object) -> dict[bytes, Any]:
+        refused = dict.fromkeys(arguments, PermissionDenied("the role has changed"))
+        return refused | {b"shop/5": OutcomeUnknown("no response")}
+
+    monkeypatch.setattr(range_ops, "submit_each", fail_all)
+    with pytest.raises(OutcomeUnknown):
+        owner.run(owner.kv.delete_range(prefix="shop/"))
 
 
 def test_a_bulk_call_names_the_keys_that_it_has_written(site: Site, owner: Program) -> None:
