@@ -15,13 +15,14 @@ from typing import IO, Final
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups import repair_messages as messages
 from kvstore.cli.backups.restore_source import Source, suggest_earlier_state
-from kvstore.cli.exits import ExitCode
+from kvstore.cli.exits import ExitCode, exit_code_of
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
 from kvstore.client import AsyncClient
+from kvstore.client.outcomes import after_earlier_steps
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.text import to_json
-from kvstore.console.printing import json_line, print_message, reporting_applied_write
+from kvstore.console.printing import counted, json_line, print_message, reporting_applied_write
 from kvstore.datatools.archive.claim import BEAT_S
 from kvstore.datatools.archive.head import Head, read_head
 from kvstore.datatools.archive.locations import Location, open_store
@@ -36,7 +37,7 @@ from kvstore.datatools.archive.timeline import Timeline
 from kvstore.datatools.bulk.rows import Row
 from kvstore.datatools.files.temporary import temporary_directory
 from kvstore.durable import sync_directory, sync_file
-from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
+from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError, PermissionDenied
 
 _POLL_S: Final = 0.2
 
@@ -55,7 +56,9 @@ def restore_missing(options: Options, source: Source, args: Namespace) -> int:
         verdict = decide(found, saved.timing, _choice(source, plan, args), older)
         advice = messages.where_lost_keys_are(saved, older, args)
         if verdict is Verdict.REFUSE or saved.without_copy:
-            raise InvalidArgument(f"nothing was restored, because {advice}")
+            # The message of an error is shortened, which would break a long command.
+            print_message(f"nothing was restored, because {advice}")
+            return ExitCode.REFUSED
         if args.reapply:
             _prepare_to_reapply(plan)
         reapplies = args.reapply or saved.origin is Origin.STANDBY
@@ -169,7 +172,13 @@ def _carry_out(options: Options, plan: Plan, *, adds: bool, reapplies: bool) -> 
 
         async def run(client: AsyncClient) -> RepairCounts:
             repair = Repair(client, plan, save, print_message)
-            await repair.run(partial(advance, 0), adds=adds, reapplies=reapplies)
+            try:
+                await repair.run(partial(advance, 0), adds=adds, reapplies=reapplies)
+            except KVStoreError as problem:
+                if repair.counts.changed and exit_code_of(problem) is ExitCode.REFUSED:
+                    done = f"{counted(repair.counts.changed, 'keys')} had been repaired before that"
+                    raise after_earlier_steps(problem, done) from problem
+                raise
             return repair.counts
 
         return options.run_transfer(run)

@@ -70,9 +70,9 @@ class Scene:
         """Returns the keys of all pages of Redis database 0."""
         return list(self.kv.scan_keys(prefix=b"redis/0/" + PAGES))
 
-    def name_in_other_partition(self, name: str, prefix: str = "redis/0/") -> str:
+    def name_in_other_partition(self, name: str, prefix: str = "redis/0/", start: str = "") -> str:
         partition = self.kv.locate(prefix + name).partition
-        names = (f"{name}{number}" for number in range(100))
+        names = (f"{start}{name}{number}" for number in range(100))
         return next(each for each in names if self.kv.locate(prefix + each).partition != partition)
 
     def redis(self, *requests: str) -> list[Any]:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client, HistoryGone, LocalCluster
+from kvstore.cli import exits
 from kvstore.cli.backups import restore_jobs, restore_missing
 from kvstore.client.admin.changed_keys import ChangedKeys
 from kvstore.datatools.archive.repair.later import LaterKeys
@@ -53,8 +54,9 @@ def test_the_newest_state_is_refused_with_a_command_that_brings_the_keys_back(
 
 
 def test_a_state_without_the_lost_pages_is_refused_with_a_command_that_brings_them_back(
-    scene: Scene,
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(exits, "_MESSAGE_MAX", 100)  # as if the command named 500 partitions
     scene.redis(create("prices"))
     scene.record_present()
     scene.kv.delete_many(scene.pages())
@@ -198,7 +200,14 @@ def test_the_backup_of_the_survivors_is_refused_for_a_partition_without_a_copy(
         with Client(cluster.endpoints, timeout_s=60) as kv:
             kv.put_many(LOST)
         assert command("backup", earlier, *flags).code == 0
+        with Client(cluster.endpoints, timeout_s=60) as kv:
+            key = next(each for each in LOST if kv.locate(each).leader == "n1")
+            partition = str(kv.locate(key).partition)
+            kv.delete(key)
         cluster.kill("n2")
+        # A mistake can be repaired while another partition is down.
+        repaired = command("restore", earlier, "--missing-in", partition, *flags)
+        assert repaired.out.startswith(b"restored 1 missing"), repaired.err
         recovered = command("recover", "--lost", "n2", "--yes", "--backup", survivors, *flags)
         lost = recovered.out.decode().split()[-2:]
         refused = command("restore", survivors, *lost, *flags)

@@ -103,6 +103,23 @@ def test_lost_writes_of_hashes_are_reapplied_after_their_keys_were_added(scene: 
     assert all(0 < each <= 1000 for each in scene.redis("TTL limited", "TTL brief"))
 
 
+@pytest.mark.parametrize("new", ["a", "z"])
+def test_reapplying_half_of_a_rename_leaves_the_pages_to_the_half_that_has_survived(
+    scene: Scene, new: str
+) -> None:
+    new = scene.name_in_other_partition("m", start=new)
+    scene.redis(create("m"))
+    with scene.rolled_back():
+        scene.redis(f"RENAME m {new}")
+        root = scene.kv.get(f"redis/0/{new}")
+        scene.run("backup", "file.backup")
+    scene.kv.put(f"redis/0/{new}", root)  # only the partition of the old name is behind
+    scene.recover()
+    scene.repair("file.backup", str(partition_of(scene, "m")), "--reapply")
+    assert scene.redis("EXISTS m") == [0]
+    assert changed_fields(scene, new) == {}
+
+
 def test_an_outdated_hash_without_pages_is_replaced_only_if_its_partition_is_named(
     scene: Scene,
 ) -> None:

@@ -167,3 +167,26 @@ def test_a_collection_that_is_written_before_it_goes_back_to_the_backup_stays(
     before_first(Collections, "put", lambda: scene.kv.put("redis/0/h", "theirs"))
     assert "had lost all its pages" not in scene.repair("file.backup")
     assert scene.kv.get("redis/0/h") == b"theirs"
+
+
+@pytest.mark.parametrize(("owner", "moment"), [(Collections, "_read"), (AsyncClient, "run")])
+def test_a_slow_repair_spoils_no_hash_that_another_repair_has_brought_back(
+    scene: Scene, before_first: Intrude, monkeypatch: pytest.MonkeyPatch, owner: type, moment: str
+) -> None:
+    def repair_and_use() -> None:
+        scene.kv.put_many(saved)
+        scene.redis("HSET h f000 later", "RENAME h moved", "SET h theirs")
+
+    async def choose_and_stall(self: Collections, tree: Any) -> object:
+        chosen = await choose(self, tree)
+        monkeypatch.setattr(Collections, "_with_unused_id", choose)
+        before_first(owner, moment, repair_and_use)
+        return chosen
+
+    scene.redis(create("h"))
+    scene.run("backup", "file.backup")
+    saved, choose = dict(scene.kv.scan()), Collections._with_unused_id
+    scene.kv.delete_many(saved)
+    monkeypatch.setattr(Collections, "_with_unused_id", choose_and_stall)
+    scene.repair("file.backup")
+    assert scene.redis("HGET moved f000", "GET h") == [b"later", b"theirs"]

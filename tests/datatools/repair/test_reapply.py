@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from pathlib import Path
 
 import pytest
 
+from kvstore import AsyncClient
+from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.datatools.archive.repair import later, plan
 from kvstore.errors import PermissionDenied
+from tests.conftest import Finished
 from tests.datatools.repair.conftest import ALL, Scene, printed_command
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -108,3 +112,24 @@ def test_a_backup_from_after_a_recovery_that_the_cluster_does_not_know_only_adds
     for source in ("file.backup", "archive"):
         assert "only missing keys are added" in scene.repair(source, ALL, "--reapply")
         assert scene.kv.get_many([*OLD, b"added"]) == OLD | {b"added": b"other part"}
+
+
+def test_a_repair_that_is_refused_midway_does_not_claim_to_have_written_nothing(
+    scene: Scene,
+) -> None:
+    async def repair_twice() -> list[Finished]:
+        async with AsyncClient(scene.cluster.endpoints, timeout_s=60) as kv:
+            await set_read_only(kv, b"frozen/", owner=b"test", reason="a move")
+            try:
+                words = ("restore", "file.backup", "--missing-in", ALL)
+                return [await asyncio.to_thread(scene.command, *words) for _ in range(2)]
+            finally:
+                await lift_read_only(kv, b"frozen/")
+
+    scene.kv.put_many({"frozen/key": "v", "open/key": "v"})
+    scene.run("backup", "file.backup")
+    scene.kv.delete_range(start="")
+    first, second = asyncio.run(repair_twice())
+    assert dict(scene.kv.scan()) == {b"open/key": b"v"}
+    assert (first.code, second.code) == (4, 5)
+    assert "1 key had been repaired" in first.err

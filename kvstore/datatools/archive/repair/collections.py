@@ -105,6 +105,10 @@ class Diagnosis(NamedTuple):
     """The version for `GO_BACK`."""
 
 
+class _IdTaken(Exception):
+    """Another repair has committed a collection under the id that this repair had chosen."""
+
+
 class Databases:
     """The prefixes of the Redis databases that have large collections."""
 
@@ -151,8 +155,12 @@ class Collections:
         self._databases = databases
         self._roots = roots
 
-    async def find_roots(self) -> None:
-        """Notes the cluster's roots. The registry cannot tell, because it may be lost."""
+    async def find_roots(self, *, reapplies: bool = False) -> None:
+        """Notes the cluster's roots. The registry cannot tell, because it may be lost.
+
+        Two roots share their pages if only half of a RENAME has survived. If the repair `reapplies`
+        the other half, the pages belong to the root that stays.
+        """
         for database in self._databases:
             if not database.startswith(self._saved.prefixes):
                 continue
@@ -160,7 +168,28 @@ class Collections:
             async with aclosing(scan):
                 async for key, record in scan:
                     if has_pages(record):
-                        self._roots.add_values([(self._tree(key, record.value).entry_key, key)])
+                        self._note_root(key, record, reapplies=reapplies)
+
+    def _note_root(self, key: bytes, root: Record, *, reapplies: bool) -> None:
+        entry_key = self._tree(key, root.value).entry_key
+        is_shared = self._roots.get(entry_key) is not None
+        if is_shared and reapplies and self._has_lost_its_removal(key, root):
+            return
+        self._roots.add_values([(entry_key, key)])
+
+    def _has_lost_its_removal(self, key: bytes, root: Record) -> bool:
+        """Returns whether a lost write has deleted, renamed or replaced the collection `key`."""
+        if not self._saved.is_outdated(key, root):
+            return False
+        row = self._saved.row_of(key)
+        return row is None or collection_id_in(row.value) != collection_id_in(root.value)
+
+    async def hand_over(self, key: bytes, root: Record) -> None:
+        """Registers any other root that shares the pages of `key`. Call before `key` is replaced,
+        or the sweeper would delete those pages."""
+        owner = self._roots.get(self._tree(key, root.value).entry_key)
+        if owner is not None and owner.value != key:
+            await self.register(owner.value, root)
 
     def roots_at_risk(self) -> Iterator[bytes]:
         """Yields the keys of the cluster's collections whose pages are in a wanted partition."""
@@ -182,9 +211,9 @@ class Collections:
 
     async def _find_substitute(self, key: bytes, current: Record, pages: Survey) -> Diagnosis:
         """Looks for a replacement of a collection whose `pages` nobody has completely."""
-        older = self._saved_version(key, current)
-        if self._saved.is_outdated(key, current) and not self._is_under_its_key(key, older):
+        if self._has_lost_its_removal(key, current):
             return Diagnosis(Remedy.REAPPLY, current)
+        older = self._saved_version(key, current)
         if older is None or pages.in_place:
             return Diagnosis(Remedy.IMPOSSIBLE, current)
         older_pages = await self.survey(key, older.value)
@@ -201,13 +230,6 @@ class Collections:
         if root is None or collection_id_in(root.value) != tree.id:
             return None
         return self._saved.row_now(key, root)
-
-    def _is_under_its_key(self, key: bytes, version: Row[bytes] | None) -> bool:
-        """Returns whether the backup has `version` of a collection under `key`."""
-        row = self._saved.row_of(key)
-        if row is None or version is None:
-            return False
-        return row.value == version.value
 
     async def survey(self, key: bytes, value: bytes) -> Survey:
         """Counts the pages that the root `value` needs."""
@@ -257,15 +279,33 @@ class Collections:
         """Writes a collection of the backup, none of whose pages is missing, if the cluster still
         has `current` under its key. Returns whether it did."""
         old = self._tree(row.key, row.value)
-        new = await self._with_unused_id(old)
+        while True:
+            new = await self._with_unused_id(old)
+            with suppress(_IdTaken):
+                is_whole = await self._copy_pages(old, new)
+                return await self._put_root(row, current, new, is_whole=is_whole)
+
+    async def _copy_pages(self, old: _Tree, new: _Tree) -> bool:
+        """Returns False if a gateway has changed a page that only the cluster had."""
         is_whole = True
         async for pages in self._pages(old):
-            found = {new.page_key(each.number): each.data for each in pages if each.data}
-            if len(found) < len(pages):
-                is_whole = False  # a gateway has changed a page that only the cluster had
-            await self._client.put_many(found)
+            keys = {each.number: new.page_key(each.number) for each in pages}
+            # A page that is read while the id is unused, and has not changed since, is nobody's.
+            found = await self._client.get_many_records(keys.values())
+            if await self._client.get(new.entry_key) is not None:
+                raise _IdTaken
+            copies = [each._replace(current=found.get(keys[each.number])) for each in pages]
+            await gather_all(self._put_page(new, each) for each in copies if each.data)
+            if not all(each.data for each in pages):
+                is_whole = False
+        return is_whole
 
+    async def _put_root(
+        self, row: Row[bytes], current: Record | None, new: _Tree, *, is_whole: bool
+    ) -> bool:
         async def commit(txn: AsyncTransaction[bytes]) -> bool:
+            if await txn.get(new.entry_key) is not None:
+                raise _IdTaken
             # Even without the root, the entry is needed: it leads the sweeper to the pages.
             txn.put(new.entry_key, row.key.removeprefix(new.database))
             if not is_whole:

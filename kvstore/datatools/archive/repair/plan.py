@@ -16,7 +16,7 @@ from kvstore.client.admin.changed_keys import require_watchable
 from kvstore.codec.record import Record
 from kvstore.datatools.archive.repair.collections import Collections, Databases, Remedy, for_each
 from kvstore.datatools.archive.repair.later import LaterKeys, later_keys
-from kvstore.datatools.archive.repair.saved import Origin, SavedKeys
+from kvstore.datatools.archive.repair.saved import Origin, SavedKeys, Timing
 from kvstore.datatools.archive.repair.verdict import Findings
 from kvstore.datatools.archive.table import BackupTable, backup_table
 from kvstore.datatools.bulk.rows import Row
@@ -81,8 +81,10 @@ class _Planner:
             done += len(batch)
             advance(done)
         self._findings.has_history = self._later.has_history
-        for prefix in self._saved.prefixes:
-            await self._scan_cluster(prefix)
+        # Without a loss, a scan would find nothing, and would need every partition to be up.
+        if self._saved.marks or self._saved.timing is not Timing.NO_RECOVERY:
+            for prefix in self._saved.prefixes:
+                await self._scan_cluster(prefix)
         await self._collections.find_roots()
         await for_each(self._collections.roots_at_risk(), self._examine_collection)
 
