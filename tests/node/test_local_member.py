@@ -19,6 +19,7 @@ from kvstore.net.status import Code
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.joining.admission import join_if_needed
+from kvstore.node.joining.callers import Calls
 from kvstore.node.local_member import (
     LocalMember,
     find_local_member,
@@ -78,9 +79,9 @@ class Start:
     async def find_member(self, directory: DataDirectory) -> LocalMember:
         """Finds the membership, with only the dependencies that joining may use."""
         dependencies = SimpleNamespace(level=LEVEL, open_channel=self.others.open, random=Random(1))
-        callers = {ReplicaId(1): "a:1"}
+        calls = Calls(receivers={4})
         await join_if_needed(
-            self.settings, directory, cast("NodeDependencies", dependencies), callers
+            self.settings, directory, cast("NodeDependencies", dependencies), calls
         )
         return find_local_member(self.settings, directory, self.stored_map)
 

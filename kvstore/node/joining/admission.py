@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from random import Random
-from types import MappingProxyType
 from typing import Final
 
 import structlog
 
 from kvstore.client.transport.channel import GET_MAP, OpenChannel, try_call_nodes
 from kvstore.cluster.errors import LAST_COPY
-from kvstore.cluster.ids import NodeId, ReplicaId
+from kvstore.cluster.ids import NodeId
 from kvstore.cluster.starting import Disk, Step, decide_start
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -21,6 +20,7 @@ from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.rebuilds import check_rebuilds
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.joining.arrival import ArrivalCheck, Survey, own_facts
+from kvstore.node.joining.callers import Calls
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.service.admin.join_client import AssignedIdentity, JoinPauses, JoinRequester, Origin
 from kvstore.service.admin.joining import JoiningNode, join_requester
@@ -45,18 +45,18 @@ async def join_if_needed(
     settings: NodeSettings,
     directory: DataDirectory,
     dependencies: NodeDependencies,
-    callers: Mapping[ReplicaId, str] = MappingProxyType({}),
+    calls: Calls | None = None,
 ) -> None:
     """Waits for the cluster to assign a replica id, if this node must join or rejoin.
 
-    `callers` gets the addresses of the members that call this node meanwhile. Raises
+    `calls` gets the calls of members to this node meanwhile. Raises
     ConfigurationError if the cluster refuses.
     """
     step = first_step(settings, directory)
     if step is Step.JOIN:
         await _join(settings, directory, dependencies)
     elif step in REJOINING_STEPS:
-        await _rejoin(settings, directory, dependencies, callers)
+        await _rejoin(settings, directory, dependencies, calls or Calls())
     elif settings.rejoin:
         _log.info("rejoin is ignored: this node has its data")
     elif settings.join and not settings.auto_join:
@@ -119,7 +119,7 @@ async def _rejoin(
     settings: NodeSettings,
     directory: DataDirectory,
     dependencies: NodeDependencies,
-    callers: Mapping[ReplicaId, str],
+    calls: Calls,
 ) -> None:
     """Gets a new replica id for a node whose data are damaged or lost, and sets any data aside.
 
@@ -135,7 +135,7 @@ async def _rejoin(
             replica=replica,
         )
     try:
-        step, admission = await _request_place(settings, directory, dependencies, callers)
+        step, admission = await _request_place(settings, directory, dependencies, calls)
     except ConfigurationError as refusal:
         reason = "its data are lost" if damage is None else damage.reason
         raise ConfigurationError(
@@ -154,7 +154,7 @@ async def _request_place(
     settings: NodeSettings,
     directory: DataDirectory,
     dependencies: NodeDependencies,
-    callers: Mapping[ReplicaId, str],
+    calls: Calls,
 ) -> tuple[Step, AssignedIdentity]:
     """Asks for a new replica id until the cluster decides. Returns whether the node has joined or
     rejoined, and its identity."""
@@ -178,7 +178,7 @@ async def _request_place(
     may_join = settings.auto_join and damage is None
     facts = replace(own_facts(settings, Disk.EMPTY), rejoin=True, auto_join=may_join)
     return await _arrive(
-        partial(ArrivalCheck(facts, dependencies.open_channel, callers).survey, endpoints),
+        partial(ArrivalCheck(facts, dependencies.open_channel, calls).survey, endpoints),
         lambda step: empty_node_requester(step, settings, incarnation, dependencies, origin),
         dependencies.random,
     )

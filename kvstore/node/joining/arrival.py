@@ -12,12 +12,13 @@ from typing import Final
 
 from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, call_once, try_call_nodes
 from kvstore.cluster.errors import REJOINING
-from kvstore.cluster.ids import META_GROUP, ReplicaId
+from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.starting import Answer, Disk, Holder, StartFacts
 from kvstore.errors import CannotStartYet
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed
+from kvstore.node.joining.callers import Calls
 from kvstore.node.settings.settings import NodeSettings
 
 _TIMEOUT_S: Final = 2.0
@@ -84,13 +85,11 @@ class Survey:
 class ArrivalCheck:
     """Examines the cluster before each attempt of a node without data to be admitted."""
 
-    def __init__(
-        self, facts: StartFacts, open_channel: OpenChannel, callers: Mapping[ReplicaId, str]
-    ) -> None:
-        """`callers` are the addresses of the members that have called this node so far."""
+    def __init__(self, facts: StartFacts, open_channel: OpenChannel, calls: Calls) -> None:
+        """`calls` are those of members to this node, and grow while it waits."""
         self._facts = facts
         self._open_channel = open_channel
-        self._callers = callers
+        self._calls = calls
         self._silent: tuple[int, float] | None = None
         """The replica that holds this node's name, and since when it has been silent."""
 
@@ -99,7 +98,7 @@ class ArrivalCheck:
         retired, asks the nodes that have called this one."""
         found = await self._fetch_maps(endpoints)
         if all(isinstance(each, str) for each in found.values()):
-            found |= await self._fetch_maps([*self._callers.values()])
+            found |= await self._fetch_maps([*self._calls.addresses.values()])
         maps = {at: each for at, each in found.items() if not isinstance(each, str)}
         silent, self._silent = self._silent, None
         facts = self._facts
@@ -114,7 +113,7 @@ class ArrivalCheck:
             return Survey(replace(facts, answer=Answer.UNLISTED), [*maps])
         self._silent = silent
         holder = await self._observe(node, newest.cluster_id, [*maps])
-        is_reached = holder.address != facts.address or await self._is_reached()
+        is_reached = holder.address != facts.address or await self._is_reached(node)
         facts = replace(facts, answer=Answer.LISTED, holder=holder, is_reached=is_reached)
         return Survey(facts, [*maps])
 
@@ -130,10 +129,12 @@ class ArrivalCheck:
         except CallFailed as error:
             return error.details
 
-    async def _is_reached(self) -> bool:
-        """Returns whether this node's address leads to this process. Behind NAT, only the calls of
-        other nodes may show that."""
-        return bool(self._callers) or await self._fetch_map(self._facts.address) == REJOINING
+    async def _is_reached(self, node: map_pb2.Node) -> bool:
+        """Returns whether the address of `node` leads to this process. Behind NAT, only the calls
+        of other nodes may show that."""
+        if node.replica_id in self._calls.receivers:
+            return True
+        return await self._fetch_map(node.address) == REJOINING
 
     async def _observe(self, node: map_pb2.Node, cluster_id: str, members: Sequence[str]) -> Holder:
         """Finds out whether `node` runs, or for how long it has been silent.

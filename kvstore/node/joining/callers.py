@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
@@ -55,6 +55,16 @@ async def keep_calling(
         raise
 
 
+@dataclass(frozen=True, slots=True)
+class Calls:
+    """The calls of members of a cluster that a node has refused so far."""
+
+    addresses: dict[ReplicaId, str] = field(default_factory=dict)
+    """The address that each caller has announced."""
+    receivers: set[int] = field(default_factory=set)
+    """The replica ids that the callers have expected at this node's address."""
+
+
 class CallerLog:
     """Refuses the streams of peers, and records the senders that belong to a cluster."""
 
@@ -72,8 +82,7 @@ class CallerLog:
         self._cluster_id = cluster_id
         self._now_s = asyncio.get_running_loop().time
         self._last_call_s = self._now_s()
-        self.addresses: dict[ReplicaId, str] = {}
-        """The address that each caller has announced."""
+        self.calls: Final = Calls()
 
     @property
     def quiet_s(self) -> float:
@@ -100,6 +109,9 @@ class CallerLog:
         handshake = decode_handshake(message)
         if has_joined_cluster(handshake) and self._cluster_id in (None, handshake.cluster):
             self._last_call_s = self._now_s()
-            if handshake.address and len(self.addresses) < NODES_MAX:
-                self.addresses[ReplicaId(message.sender_replica_id)] = handshake.address
+            addresses, receivers = self.calls.addresses, self.calls.receivers
+            if handshake.address and len(addresses) < NODES_MAX:
+                addresses[ReplicaId(message.sender_replica_id)] = handshake.address
+            if len(receivers) < NODES_MAX:
+                receivers.add(message.receiver_replica_id)
         raise Unavailable(self._reason())

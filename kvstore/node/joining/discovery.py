@@ -91,7 +91,7 @@ async def _search_for_cluster(
     attempts = count()
     while True:
         addresses = [*_other_founders(settings), *await _resolve(settings.join)]
-        addresses += callers.addresses.values()
+        addresses += callers.calls.addresses.values()
         peers = await _probe_all(addresses, len(settings.initial_nodes), open_channel)
         with_data = [address for address, peer in peers.items() if peer is DiscoveryState.HAS_DATA]
         if cluster_map := await newest_map(with_data, open_channel):

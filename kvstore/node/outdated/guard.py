@@ -8,6 +8,7 @@ Once a second, the node looks at the cluster:
 | --- | --- |
 | the cluster has replaced or removed it | exits, as any such node does |
 | another process runs as this node | exits |
+| it has no cluster map | exits |
 | one of its groups has no leader | waits |
 | the cluster knows it at another address | exits |
 | the cluster reaches this process | sets its data aside, and rebuilds them |
@@ -29,6 +30,7 @@ from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.wire.map import map_from_wire
+from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.joining.arrival import newest_map
 from kvstore.node.outdated.files import read_outdated, write_outdated
@@ -54,7 +56,7 @@ class OutdatedGuard:
         self,
         host: Host,
         peers: Peers,
-        log_folder: str,
+        directory: DataDirectory,
         settings: NodeSettings,
         dependencies: NodeDependencies,
         uptime_s: Callable[[], float],
@@ -64,14 +66,14 @@ class OutdatedGuard:
         has replaced or removed the node."""
         self._host = host
         self._peers = peers
-        self._log_folder = log_folder
+        self._directory = directory
         self._settings = settings
         self._dependencies = dependencies
         self._uptime_s = uptime_s
         self._on_removed = on_removed
         self._interval_ticks = max(1, _INTERVAL_MS // settings.tick_ms)
         self._task: asyncio.Task[None] | None = None
-        self._reason = read_outdated(dependencies.files, log_folder)
+        self._reason = read_outdated(dependencies.files, directory.log_folder)
         self._is_marked = bool(self._reason)
         self.refusal = ""
         """Why this node refuses peers and calls on keys; empty unless its data are outdated."""
@@ -108,10 +110,12 @@ class OutdatedGuard:
         """Starts a look at the cluster if one is due. Call this after the host's tick."""
         self._forget_harmless_copies()
         own = self._host.meta.map
-        if not self._reason or own is None or self._host.ticks % self._interval_ticks:
+        if not self._reason or self._host.ticks % self._interval_ticks:
             return
         self._mark()
-        if self._task is None or self._task.done():
+        if own is None:
+            self._exit("that copy is from before the cluster was created")
+        elif self._task is None or self._task.done():
             self._task = asyncio.create_task(self._look_at_cluster(own))
 
     def close(self) -> None:
@@ -135,7 +139,7 @@ class OutdatedGuard:
         tries again."""
         if not self._is_marked:
             with suppress(OSError):
-                write_outdated(self._dependencies.files, self._log_folder, self._reason)
+                write_outdated(self._dependencies.files, self._directory.log_folder, self._reason)
                 self._is_marked = True
 
     async def _look_at_cluster(self, own: ClusterMap) -> None:
@@ -150,7 +154,8 @@ class OutdatedGuard:
 
     async def _fetch_newest_map(self, own: ClusterMap) -> ClusterMap | None:
         """Returns the newest map that a peer has, unless that map has missed a recovery."""
-        known = dict.fromkeys((*self._peers.candidate_addresses(), *self._settings.other_addresses))
+        peers = *self._peers.candidate_addresses(), *self._peers.refused_callers.values()
+        known = dict.fromkeys((*peers, *self._settings.other_addresses))
         message = await newest_map(known, self._dependencies.open_channel, own.cluster_id)
         if message is None or message.recovery_index < own.recovery_index:
             return None
@@ -168,16 +173,30 @@ class OutdatedGuard:
         )
         statuses = [each for each in responses if each and each.cluster_id == newest.cluster_id]
         holder = next((each for each in statuses if each.replica_id == node.replica), None)
-        if holder is not None and not earliest_s <= holder.uptime_s <= self._uptime_s():
+        if holder is not None and not self._is_own(holder, earliest_s):
             self._exit(f"node {node.node_id} is already running at {node.address}")
             return
         others = [each for each in statuses if each is not holder]
         if why_groups_need(newest, node.replica, leaders_in(others)):
             return
-        if holder is not None:
-            self._host.fail(CorruptionError(f"this node {OUTDATED_COPY}: {self._reason}"))
-        elif node.address != self._settings.advertised_address:
+        is_own_address = node.address == self._settings.advertised_address
+        # Behind NAT, only the calls of other nodes may show that the address leads here.
+        if holder is not None or (is_own_address and self._peers.refused_callers):
+            self._rebuild([each.address for each in newest.nodes if each is not node])
+        elif not is_own_address:
             self._exit(f"the cluster knows node {node.node_id} at {node.address}")
+
+    def _rebuild(self, peers: list[str]) -> None:
+        """Has the node treat its data as damaged, and ask `peers` for a new replica id."""
+        with self._host.guard:
+            self._directory.record_cluster(self._directory.level, peers)
+        self._host.fail(CorruptionError(f"this node {OUTDATED_COPY}: {self._reason}"))
+
+    def _is_own(self, status: admin_pb2.StatusResponse, earliest_s: float) -> bool:
+        """Returns whether `status` is this process's. Machines that boot together have similar
+        uptimes, but only an outdated copy reports the refusal."""
+        is_as_old = earliest_s <= status.uptime_s <= self._uptime_s()
+        return is_as_old and self.refusal in status.warnings
 
     def _exit(self, finding: str) -> None:
         self._host.fail(

@@ -74,8 +74,9 @@ class WatermarkRecorder:
         self._watermarks.progress = progress
 
     def _has_all_leaders(self) -> bool:
-        if self._host.meta.map is None:
-            return False
+        cluster_map = self._host.meta.map
+        if cluster_map is None or len(cluster_map.voters) == 1:
+            return False  # a sole voter elects itself, which proves nothing about its cluster
         return all(replica.leader is not None for replica in self._host.replicas.values())
 
     def _current(self) -> SavedWatermarks:

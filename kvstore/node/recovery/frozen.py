@@ -142,7 +142,7 @@ class _FrozenNode:
             logged,
             replicas,
             on_mark,
-            peers=lambda: callers.addresses,
+            peers=lambda: callers.calls.addresses,
             age_s=lambda _group: None,
             mark=mark,
         )

@@ -9,6 +9,7 @@ and its own log against the watermark that the peer reports. The node with the w
 | outdated | leaves all its groups | refuses the node |
 | outdated, but the cluster has gone on with it | refuses the witness | exits, and keeps its data |
 | the same, and the witness has gone on too | accepts the witness | warns, and accepts the node |
+| the same, but at a retired address | leaves its groups | refuses it, once it has a leader |
 | possibly the last copy of some data | is not checked | keeps no watermark |
 """
 
@@ -34,7 +35,7 @@ _log: Final = structlog.get_logger("kvstore.node")
 class PeerWatermarks:
     """The watermarks of a node's peers, and the progress of its own commit log.
 
-    A node without a cluster map announces and checks nothing, because it does not know the
+    A node without a cluster map announces nothing and checks no peer, because it does not know the
     cluster's last recovery, at which all logs have begun anew.
     """
 
@@ -97,15 +98,18 @@ class PeerWatermarks:
     ) -> HandshakeRejection | None:
         """Rejects `sender` if this node's log lacks the watermark in its `handshake`."""
         cluster_map, watermark = self._map, handshake.receiver_watermark
-        if cluster_map is None or watermark is None:
+        if watermark is None:
             return None
-        if handshake.recovery_index < cluster_map.recovery_index:
+        # No recovery has replaced the log of a node without a map.
+        own_recovery = cluster_map.recovery_index if cluster_map else handshake.recovery_index
+        if handshake.recovery_index < own_recovery:
             return None  # the watermark is of the log that a recovery has replaced
-        lacks_recovery = handshake.recovery_index > cluster_map.recovery_index
+        lacks_recovery = handshake.recovery_index > own_recovery
         verdict = compare(self.progress, watermark, lacks_recovery=lacks_recovery)
         if verdict is Verdict.CURRENT:
             return None
-        reason = f"{_name_of(cluster_map.replica(sender), sender)} has seen newer data of this node"
+        node = cluster_map.replica(sender) if cluster_map else None
+        reason = f"{_name_of(node, sender)} has seen newer data of this node"
         if verdict is Verdict.OUTDATED:
             self._on_outdated(reason)
         return HandshakeRejection(reason)
@@ -117,13 +121,20 @@ class PeerWatermarks:
         verdict = self._judge(sender, handshake)
         if verdict is Verdict.CURRENT or self._map is None:
             return None
-        name = _name_of(self._map.replica(sender), sender)
-        if verdict is Verdict.OUTDATED:
-            reason = f"{name} {OUTDATED_COPY}"
-            self.refused[sender] = (
-                f"{reason} at {handshake.address}" if handshake.address else reason
-            )
-            return HandshakeRejection(reason, is_permanent=True)
+        node, address = self._map.replica(sender), handshake.address
+        name = _name_of(node, sender)
+        if verdict is Verdict.GONE_ON and node is not None and node.address == address:
+            return self._give_up_watermark(sender, name)
+        reason = f"{name} {OUTDATED_COPY}"
+        self.refused[sender] = f"{reason} at {address}" if address else reason
+        # Old machines can go on among themselves. Only a cluster that runs without them proves it.
+        is_old_machine = bool(address) and self._has_meta_leader()
+        return HandshakeRejection(
+            reason, is_permanent=verdict is Verdict.OUTDATED or is_old_machine
+        )
+
+    def _give_up_watermark(self, sender: ReplicaId, name: str) -> HandshakeRejection | None:
+        """Accepts `sender`, with whose outdated log the cluster has gone on, or stops this node."""
         reason = f"{name} was rolled back to older data, and the cluster has gone on with them"
         if sender in self._reported and self._has_meta_leader():
             _log.critical("acknowledged writes may have been lost", reason=reason)

@@ -49,6 +49,14 @@ def roll_back(machine, volume):
 
 def move(site, machine):
     """Moves a node to a new address with a copy of its data. Returns the stopped old machine."""
+    old = leave_behind(site, machine)
+    machine.start()
+    site.heal()
+    return old
+
+
+def leave_behind(site, machine):
+    """Stops a node, and gives it a new address. Returns a machine with its address and data."""
     site.stop(machine)
     old = SimulatedNode(site.cluster, f"old-{machine.name}", machine.replica_id, machine.settings)
     old.files, old.engine = snapshot(machine)
@@ -57,9 +65,13 @@ def move(site, machine):
     site.cluster.copies[old.name] = old
     machine.change_address(f"new-{machine.name}:7001")
     site.cluster.machine_by_address[old.original_address] = old.name
-    machine.start()
-    site.heal()
     return old
+
+
+def block_calls_to_own_address(site):
+    """Puts all nodes behind a NAT through which they cannot reach themselves."""
+    network, send = site.cluster.network, site.cluster.network.send_packet
+    network.send_packet = lambda source, to, deliver: source != to and send(source, to, deliver)
 
 
 def is_outdated(machine):
