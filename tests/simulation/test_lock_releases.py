@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvstore import AsyncClient
 from tests.simulation.stage import a_stage
 
 pytestmark = pytest.mark.slow
@@ -53,6 +54,16 @@ def test_leaving_the_block_waits_for_the_release(stage):
     assert not program.run(program.kv.exists("nightly"))
 
 
+def test_leaving_the_block_waits_no_longer_than_the_lock_lasts(stage):
+    program = stage.program(timeout_s=30)
+    holding, may_leave = start_holding(stage, program, program.kv.lock("nightly", ttl=OUTAGE_S))
+    pause_all(stage)
+    program.loop.call_soon(may_leave.set)
+    stage.wait(OUTAGE_S + 0.1)
+    assert holding.done()
+    resume_all(stage)
+
+
 @pytest.mark.parametrize("moment", ["in the block", "in the release"])
 def test_a_cancelled_holder_leaves_soon_and_its_client_finishes_the_release(stage, moment):
     program = stage.program(timeout_s=30)
@@ -80,6 +91,23 @@ def test_a_registration_ends_after_the_outage(stage):
     stage.result(holding)
     stage.wait(5)
     assert not program.run(program.kv.exists("me"))
+
+
+def test_the_late_end_of_a_registration_spares_the_next_one(stage, monkeypatch):
+    delete = AsyncClient.delete
+
+    async def delete_after_an_outage(*arguments, **options):
+        await asyncio.sleep(OUTAGE_S)
+        return await delete(*arguments, **options)
+
+    monkeypatch.setattr(AsyncClient, "delete", delete_after_an_outage)
+    program = stage.program(timeout_s=30)
+    holding, may_leave = start_holding(stage, program, program.kv.register("me", "up", ttl=HOUR_S))
+    program.loop.call_soon(may_leave.set)
+    stage.result(holding)
+    start_holding(stage, program, program.kv.register("me", "up", ttl=HOUR_S))
+    stage.wait(OUTAGE_S)
+    assert program.run(program.kv.exists("me"))
 
 
 @pytest.mark.parametrize("end", ["timeout", "close"])

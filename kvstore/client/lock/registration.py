@@ -96,6 +96,7 @@ class Registration(Generic[V]):
 
     async def _write_first(self) -> None:
         """Writes the key. Raises PermissionDenied first if its renewals would be refused."""
+        await self._await_earlier_deletions()
         client, timeout_s = self._client, self._timeout_s
         if not (await fetch_rights(client._core, timeout_s)).may_read(client._prefix + self.key):
             try:
@@ -146,11 +147,26 @@ class Registration(Generic[V]):
         await run_release(self._client._core, f"the registration of {self.key!r}", self._delete)
 
     async def _delete(self) -> None:
-        await self._entering.close()
-        async with self._updating:
-            for value in self._values:
-                with suppress(ConditionFailed):
-                    await self._client.delete(self.key, if_value=value)
+        deletions = self._client._core.shared(Renewals).deletions
+        ended = asyncio.get_running_loop().create_future()
+        deletions[ended] = self._client._prefix + self.key
+        try:
+            await self._entering.close()
+            async with self._updating:
+                for value in self._values:
+                    with suppress(ConditionFailed):
+                        await self._client.delete(self.key, if_value=value)
+        finally:
+            del deletions[ended]
+            ended.set_result(None)
+
+    async def _await_earlier_deletions(self) -> None:
+        """After an outage, the deletion of an ended registration could remove the new key."""
+        deletions = self._client._core.shared(Renewals).deletions
+        key = self._client._prefix + self.key
+        earlier = [each for each, its_key in deletions.items() if its_key == key]
+        if earlier:
+            await asyncio.wait(earlier, timeout=self._timeout_s)
 
     async def _keep_renewing(self) -> None:
         """Renews the key after each third of its TTL, and more often after a failure."""

@@ -27,6 +27,8 @@ class Renewals:
     def __init__(self) -> None:
         self.endings: dict[Callable[[], Awaitable[None]], None] = {}
         """The function that ends each of them, and removes itself from here."""
+        self.deletions: dict[asyncio.Future[None], bytes] = {}
+        """The keys that ended registrations are still deleting, by a future for each deletion."""
         self.is_closed = False
 
     async def close(self) -> None:
