@@ -13,11 +13,17 @@ from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 from enum import Enum
+from inspect import ismemberdescriptor
 from math import isfinite
 from typing import Any, Final
 from uuid import UUID
 
-from kvstore.client.typed.shape import Shape, class_without_parameters, field_names
+from kvstore.client.typed.shape import (
+    Shape,
+    attribute_getter,
+    class_without_parameters,
+    field_names,
+)
 
 _MISSING: Final = object()
 _SIMPLE: Final = frozenset({str, int, float, bool, bytes, type(None), Decimal, UUID, datetime})
@@ -94,7 +100,9 @@ class Comparison:
     def _of_fields(self, written: object, read: object, names: Sequence[str]) -> Difference | None:
         excluded = self._excluded.get(class_without_parameters(type(written)))
         if excluded:
-            names = [name for name in names if name not in excluded]
+            get = attribute_getter(written)
+            left_out = {name for name, applies in excluded.items() if applies(get(name, None))}
+            names = [name for name in names if name not in left_out]
         found = self._of_attributes(written, read, names)
         if found is None and hasattr(type(written), "__pydantic_extra__"):
             return self._of_mappings(_extra_fields(written), _extra_fields(read))
@@ -107,14 +115,15 @@ class Comparison:
         if (id(written), id(read)) in self._visited:
             return None
         self._visited.add((id(written), id(read)))
-        names = [*getattr(written, "__dict__", ()), *getattr(written, "__slots__", ())]
+        names = [*getattr(written, "__dict__", ()), *_slots(type(written))]
         return self._of_attributes(written, read, [each for each in names if each[0] != "_"])
 
     def _of_attributes(
         self, written: object, read: object, names: Sequence[str]
     ) -> Difference | None:
+        get_written, get_read = attribute_getter(written), attribute_getter(read)
         for name in names:
-            found = self.difference(getattr(written, name, _MISSING), getattr(read, name, _MISSING))
+            found = self.difference(get_written(name, _MISSING), get_read(name, _MISSING))
             if found is not None:
                 found.is_unstored |= (type(written), name) in self._unstored
                 return _within(f".{name}", found)
@@ -188,6 +197,12 @@ def _lacks_equality(kind: Any) -> bool:
     return kind.__eq__ is object.__eq__
 
 
+def _slots(kind: type) -> Iterator[str]:
+    """Yields the slots of `kind`, including those that it inherits."""
+    for each in kind.__mro__:
+        yield from (name for name, member in vars(each).items() if ismemberdescriptor(member))
+
+
 def _is_named_tuple(value: object) -> bool:
     return isinstance(value, tuple) and hasattr(value, "_fields")
 
@@ -197,8 +212,8 @@ def _are_equal(written: Any, read: Any) -> bool:
     try:
         if written == read:
             return True
-    except ValueError:  # an array compares its elements
-        return bool((written == read).all())
+    except (TypeError, ValueError):  # an array or a data frame compares its elements
+        return _have_equal_elements(written, read)
     if isinstance(read, Enum):
         return bool(written == read.value)
     if isinstance(written, datetime) and isinstance(read, datetime):
@@ -206,6 +221,13 @@ def _are_equal(written: Any, read: Any) -> bool:
     if isinstance(written, float) and read is None:
         return not isfinite(written)  # a documented exception
     return bool(written != written and read != read)  # noqa: PLR0124 - both are NaN
+
+
+def _have_equal_elements(written: Any, read: Any) -> bool:
+    if hasattr(written, "equals") and written.equals(read):
+        return True
+    both_are_nan = (written != written) & (read != read)  # noqa: PLR0124
+    return bool(((written == read) | both_are_nan).all(axis=None))
 
 
 def _are_same_moment(written: datetime, read: datetime) -> bool:

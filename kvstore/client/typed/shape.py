@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, fields, is_dataclass
-from functools import lru_cache
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import Field, dataclass, field, fields, is_dataclass
+from functools import lru_cache, partial
 from typing import Any
 
 Schema = Mapping[str, Any]
@@ -24,8 +24,9 @@ class Shape:
     """Whether the alias of a field is the name of another field of the same class."""
     pure_aliases: set[str] = field(default_factory=set)
     """The aliases in such classes that are the name of no field."""
-    excluded: dict[type, set[str]] = field(default_factory=dict)
-    """The excluded fields of each class. Those of all TypedDicts are under `dict`."""
+    excluded: dict[type, dict[str, Callable[[Any], bool]]] = field(default_factory=dict)
+    """The excluded fields of each class, each with a test for the values that are left out. Those
+    of all TypedDicts are under `dict`."""
 
 
 def shape_of(schema: Schema) -> Shape:
@@ -66,11 +67,18 @@ def _add_fields(shape: Shape, owner: type, schemas: Mapping[str, Schema]) -> Non
     aliases: set[str] = set()
     for name, schema in schemas.items():
         aliases |= _aliases(schema.get("validation_alias")) - {name}
-        if schema.get("serialization_exclude") or schema.get("serialization_exclude_if"):
-            shape.excluded.setdefault(class_without_parameters(owner), set()).add(name)
+        is_left_out = schema.get("serialization_exclude_if")
+        if schema.get("serialization_exclude"):
+            is_left_out = _always
+        if is_left_out is not None:
+            shape.excluded.setdefault(class_without_parameters(owner), {})[name] = is_left_out
     if not aliases.isdisjoint(schemas):
         shape.has_ambiguous_alias = True
         shape.pure_aliases |= aliases - schemas.keys()
+
+
+def _always(_value: object) -> bool:
+    return True
 
 
 def _add_fields_without_init(shape: Shape, owner: type, schemas: list[Schema]) -> None:
@@ -98,6 +106,17 @@ def class_without_parameters(kind: type) -> type:
     return origin or kind
 
 
+def is_private(declared: Field[Any]) -> bool:
+    """Returns whether a field of a dataclass is no part of its value, as a cache is."""
+    return declared.name.startswith("_") and not declared.init and not declared.compare
+
+
+def attribute_getter(value: object) -> Callable[[str, object], Any]:
+    """Returns `getattr` for `value`, without pydantic's warnings about deprecated fields."""
+    is_model = hasattr(type(value), "__pydantic_extra__")
+    return vars(value).get if is_model else partial(getattr, value)
+
+
 def field_names(value: object) -> tuple[str, ...] | None:
     """Returns the fields of a dataclass or a pydantic model, or None for any other value."""
     kind: Any = type(value)
@@ -107,7 +126,7 @@ def field_names(value: object) -> tuple[str, ...] | None:
 @lru_cache(maxsize=1024)
 def _field_names_of_class(kind: Any) -> tuple[str, ...] | None:
     if is_dataclass(kind):
-        return tuple(each.name for each in fields(kind))
+        return tuple(each.name for each in fields(kind) if not is_private(each))
     if hasattr(kind, "__pydantic_fields__"):
         return tuple(kind.__pydantic_fields__)
     return None

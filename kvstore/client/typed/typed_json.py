@@ -12,7 +12,7 @@ from pydantic import PydanticUserError, RootModel, TypeAdapter, ValidationError
 from pydantic_core import PydanticSerializationError, from_json, to_json
 
 from kvstore.client.typed.differences import Comparison
-from kvstore.client.typed.shape import Shape, field_names, shape_of
+from kvstore.client.typed.shape import Shape, attribute_getter, field_names, is_private, shape_of
 from kvstore.errors import InvalidArgument
 
 _MASK: Final = b'"**********"'
@@ -97,7 +97,7 @@ class TypedJson(Generic[T]):
         """Gives all fields with `init=False` their stored values, which pydantic ignores."""
         if is_dataclass(value) and isinstance(parsed, dict):
             for each in fields(value):
-                if not each.init and each.name in parsed:
+                if not each.init and not is_private(each) and each.name in parsed:
                     self._restore_field(value, each.name, to_json(parsed[each.name]))
         if not isinstance(value, Set):  # whose members are no longer in the stored order
             for part, its_json in _parts(value, parsed):
@@ -128,9 +128,10 @@ def _parts(value: object, parsed: Any) -> Iterator[tuple[object, Any]]:
     elif isinstance(parsed, dict):
         if isinstance(value, Mapping):
             yield from _parts_of_mapping(value, parsed)
+        get = attribute_getter(value)
         for name in field_names(value) or ():
             if name in parsed:
-                yield getattr(value, name, None), parsed[name]
+                yield get(name, None), parsed[name]
 
 
 def _parts_of_mapping(value: Mapping[Any, Any], parsed: Any) -> Iterator[tuple[object, Any]]:

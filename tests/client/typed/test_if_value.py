@@ -7,6 +7,7 @@ import pytest
 from pydantic import AfterValidator
 
 from kvstore import Client, Codec, ConditionFailed
+from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 
 
@@ -74,6 +75,34 @@ async def test_the_condition_fails_for_an_absent_key_or_another_revision(kv):
     with pytest.raises(ConditionFailed):
         await users.put("ada", BOB, if_value=ADA, if_revision=revision + 1)
     await users.put("ada", BOB, if_value=ADA, if_revision=revision)
+
+
+@pytest.mark.parametrize("write", ["put", "delete", "delete after a touch"])
+async def test_the_condition_fails_if_the_value_changes_after_it_was_compared(
+    kv, monkeypatch, write
+):
+    read = Dispatcher.read
+
+    async def read_and_get_overtaken(*arguments, **options):
+        monkeypatch.undo()
+        stored = await read(*arguments, **options)
+        await kv.put("ada", '{"roles":[]}')
+        return stored
+
+    await kv.put("ada", OLD_SPELLING)
+    monkeypatch.setattr(Dispatcher, "read", read_and_get_overtaken)
+    with pytest.raises(ConditionFailed):
+        await WRITES[write](kv.with_codec(CODEC), ADA)
+    assert await kv.get("ada") == b'{"roles":[]}'
+
+
+async def test_the_condition_meets_the_earlier_writes_of_its_transaction(kv):
+    users = kv.with_codec(CODEC)
+    await kv.put("ada", OLD_SPELLING)
+    async with users.begin() as txn:
+        txn.put("ada", ADA)
+        txn.put("ada", BOB, if_value=ADA)
+    assert await users.get("ada") == BOB
 
 
 async def test_a_dict_in_another_order_is_another_value(kv):

@@ -6,11 +6,14 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum, IntEnum
-from math import inf
+from math import inf, nan
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
+import numpy as np
+import pandas as pd
+import polars as pl
 import pytest
 from pydantic import (
     AfterValidator,
@@ -60,11 +63,31 @@ class WithoutEq:
 class Money:
     """A class that pydantic knows only through its annotations, and that has no `==`."""
 
+    __slots__ = ("cents",)
+
     def __init__(self, cents):
         self.cents = cents
 
 
+class Tip(Money):
+    __slots__ = ()
+
+
 Euros = Annotated[Money, PlainValidator(Money), PlainSerializer(lambda each: int(each.cents))]
+Tips = Annotated[Tip, PlainValidator(Tip), PlainSerializer(lambda each: int(each.cents))]
+Vector = Annotated[Any, PlainValidator(np.array), PlainSerializer(lambda each: [*each.round()])]
+Table = Annotated[Any, PlainValidator(pd.DataFrame), PlainSerializer(lambda df: df.to_dict("list"))]
+Frame = Annotated[Any, PlainValidator(pl.DataFrame), PlainSerializer(pl.DataFrame.to_dicts)]
+
+
+class Measurement(BaseModel):
+    model_config = ConfigDict(ser_json_inf_nan="constants")
+    values: Vector
+
+
+class Account(BaseModel):
+    last: Deposit | Withdrawal | None = Field(None, exclude_if=lambda each: each is None)
+    limit: int = Field(0, exclude_if=lambda each: each < 0)
 
 
 class Color(Enum):
@@ -167,6 +190,9 @@ def read_back(kind, value):
         (list[str | Color], [Color.RED], "would read back as 'red'"),
         (list[Low | High], [High.ONE], "(High), but"),
         (list[Euros], [Money(1.5)], "`[0].cents` is 1.5"),
+        (list[Tips], [Tip(1.5)], "`[0].cents` is 1.5"),
+        (Measurement, Measurement(values=[1.5, nan]), "`values` is array"),
+        (Account, Account(last=Withdrawal(3)), "`last` is a Withdrawal, but"),
         (Open, Open(pair=(1, 2)), "`['pair']` is (1, 2)"),
         (Invoice, discounted(Invoice(5)), "stored only if it has a default"),
         (Forgetful, Forgetful(dropped=1), "`dropped` is 1"),
@@ -196,6 +222,9 @@ REPEATED_HOUR = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Be
         (Point, (1,), [1]),
         (dict[str, int], OrderedDict(a=1), {"a": 1}),
         (Session, Session(password="swordfish"), {}),
+        (Account, Account(limit=-1), {}),
+        (Table, pd.DataFrame({"a": [1, 2]}, dtype="int32"), {"a": [1, 2]}),
+        (Frame, pl.DataFrame({"a": [1, 2]}), [{"a": 1}, {"a": 2}]),
         (Login, Login("swordfish"), {}),
         (Form, {"password": "swordfish"}, {}),
     ],
@@ -209,6 +238,30 @@ def test_fields_without_init_are_stored_whole():
     paid.status = "paid"
     paid.history.append("paid")
     assert read_back(Box[list[Order]], Box(content=[new, paid])).content == [new, paid]
+
+
+def test_the_private_cache_of_a_dataclass_is_neither_compared_nor_restored():
+    @dataclass
+    class Route:
+        name: str
+        _distances: dict = field(default_factory=dict, init=False, compare=False)
+
+    route = Route("north")
+    route._distances[1] = 7
+    assert vars(read_back(Route, route)) == {"name": "north", "_distances": {}}
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_deprecated_field_is_stored_without_a_warning():
+    class Post(BaseModel):
+        tags: set[str] = Field(deprecated=True)
+
+    assert Codec.of(Post).encode(Post(tags={"b", "a"})) == b'{"tags":["a","b"]}'
+
+
+def test_an_array_may_contain_nan():
+    read = read_back(Measurement, Measurement(values=[1.0, nan]))
+    np.testing.assert_array_equal(read.values, [1.0, nan])
 
 
 def test_an_alias_may_be_the_name_of_another_field():
