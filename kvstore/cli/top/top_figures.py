@@ -52,6 +52,7 @@ class NodeFigures:
             "down",
             "late",
             "rejoining",
+            "outdated",
             "full",
             "unfit",
             "degraded",

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import (
     halted_groups,
+    is_outdated,
     nodes_without_zone,
     outdated_warnings,
     zones_of,
@@ -154,10 +155,13 @@ def unreachable_nodes(status: ClusterStatus) -> list[NodeId]:
 
 
 def node_state(status: ClusterStatus, node: NodeStatus) -> str:
-    """Returns the most urgent of a node's states: "down", "late", "rejoining", "full", "degraded"
-    (its links are faulty), "unfit" (to lead), "overloaded", "draining", "joining" or "up"."""
+    """Returns the most urgent of a node's states: "down", "late", "rejoining", "outdated", "full",
+    "degraded" (its links are faulty), "unfit" (to lead), "overloaded", "draining", "joining" or
+    "up"."""
     if not node.is_reachable:
         return unreachable_state(node)
+    if is_outdated(node):
+        return "outdated"
     if node.short_of_space:
         return "full"
     if node.node_id in status.badly_linked_nodes:
@@ -508,7 +512,7 @@ def _notices(status: ClusterStatus) -> Iterator[tuple[str, str]]:
             yield f"{node.node_id} has a warning", f"{node.node_id}: {sentence.removesuffix('.')}."
         if node.rebuilds:
             replaced = f"{node.node_id} has replaced damaged data"
-            yield replaced, f"{replaced} with copies: look at its disk."
+            yield replaced, f"{replaced} with copies: look at its log and its disk."
     for name, advice in disk_bound_nodes(status).items():
         yield f"{name} waits for its disk", f"{name} {advice}."
     for spot in status.hot_spots:

@@ -321,6 +321,13 @@ class ClusterStatus:
         )
 
 
+def is_outdated(node: NodeStatus) -> bool:
+    """Returns whether `node` reports that it runs on an outdated copy of its data."""
+    return any(
+        each.startswith(f"node {node.node_id} {OUTDATED_COPY}") for each in node.warnings or ()
+    )
+
+
 def outdated_warnings(status: ClusterStatus) -> list[str]:
     """Returns a sentence for each node that reports an outdated copy of a node's data."""
     return [

@@ -42,8 +42,9 @@ from kvstore.service.peer.handshake import describe_removal
 
 _INTERVAL_MS: Final = 1000
 _ADVICE: Final = (
-    "Start the other nodes. Once they serve without the copy, it rebuilds its data or exits. If"
-    " they are lost, or all volumes were rolled back, run `kvstore recover --rolled-back`"
+    "Start any node that is down: once the others serve without the copy, it rebuilds its data or"
+    " exits. If all volumes were rolled back, or the others are lost, run `kvstore recover"
+    " --rolled-back`"
 )
 
 _log: Final = structlog.get_logger("kvstore.node")
@@ -130,7 +131,9 @@ class OutdatedGuard:
             del refused[peer]
 
     def _leave_groups(self) -> None:
-        self.refusal = f"this node {OUTDATED_COPY} ({self._reason}), and takes no part. {_ADVICE}"
+        # Peers log this refusal too, so it names the node.
+        finding = f"node {self._settings.node_id} {OUTDATED_COPY}"
+        self.refusal = f"{finding} ({self._reason}), and takes no part. {_ADVICE}"
         self._peers.disconnect(self.refusal)
         _log.critical("the node's data are outdated", reason=self.refusal)
 

@@ -109,7 +109,7 @@ class PeerWatermarks:
         if verdict is Verdict.CURRENT:
             return None
         node = cluster_map.replica(sender) if cluster_map else None
-        reason = f"{_name_of(node, sender)} has seen newer data of this node"
+        reason = f"{_name_of(node, sender)} has seen newer data"
         if verdict is Verdict.OUTDATED:
             self._on_outdated(reason)
         return HandshakeRejection(reason)

@@ -49,7 +49,7 @@ def test_a_watermark_from_before_a_recovery_does_not_count_against_the_new_log()
     assert not stops
 
     assert watermarks.check_own_log(PEER, replace(before, recovery_index=1000)) is not None
-    assert stops == ["node n2 has seen newer data of this node"]
+    assert stops == ["node n2 has seen newer data"]
 
 
 def test_a_witness_that_has_missed_a_recovery_neither_refuses_nor_records_the_new_log():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore import Stale, Unavailable
+from kvstore.client.admin.health import node_state
 from kvstore.node.outdated.files import read_outdated
 from tests.simulation.careless.site import a_site, edit
 from tests.simulation.outdated.volumes import (
@@ -105,7 +106,10 @@ def test_a_rolled_back_node_elects_no_stale_node_even_after_its_own_restart(node
         copy.crash()
         site.start(copy, *stale)
         assert get(site, timeout_s=8) is None
-        assert "Start the other nodes" in status_text(site)
+        assert "Start any node that is down" in status_text(site)
+        status = site.admin.run(site.admin.kv.status())
+        assert node_state(status, status.nodes[0]) == "outdated"
+        assert not status.badly_linked_nodes
         assert has_kept_its_data(copy)
 
         site.start(*witnesses)
