@@ -18,7 +18,9 @@ from kvstore.datatools.archive.repair.verdict import Findings, OlderState
 
 CANNOT_REAPPLY: Final = (
     "only missing keys are added: --reapply needs a backup of one moment of this cluster, from"
-    " before its last recovery, and not from after a recovery that this cluster does not know"
+    " before its last recovery. If the backup follows an earlier recovery, this cluster must know"
+    " that one. A continuous backup can always show that, but a file only within a million log"
+    " entries of that recovery"
 )
 REUSED_REVISIONS: Final = (
     "writes between a rollback and its recovery reuse revisions, so they may be replaced too: if"

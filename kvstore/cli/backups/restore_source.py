@@ -80,7 +80,8 @@ def backup_file(location: Location) -> Iterator[Source]:
     with ExitStack() as stack:
         path = location if isinstance(location, Path) else stack.enter_context(_download(location))
         file = stack.enter_context(rereadable_file(path, _read_backup))
-        yield Source(file, shlex.quote(str(location)))
+        # A command that named a pipe would find it closed, or would wait for the terminal.
+        yield Source(file, shlex.quote(str(location)) if path.is_file() else "FILE")
 
 
 @contextmanager

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 
 from kvstore import AsyncClient
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
-from kvstore.datatools.archive.repair import later, plan
+from kvstore.datatools.archive.repair import later, lineage, plan
 from kvstore.errors import PermissionDenied
 from tests.conftest import Finished
 from tests.datatools.repair.conftest import ALL, Scene, printed_command
@@ -112,6 +113,31 @@ def test_a_backup_from_after_a_recovery_that_the_cluster_does_not_know_only_adds
     for source in ("file.backup", "archive"):
         assert "only missing keys are added" in scene.repair(source, ALL, "--reapply")
         assert scene.kv.get_many([*OLD, b"added"]) == OLD | {b"added": b"other part"}
+
+
+def test_a_file_from_long_after_an_earlier_recovery_says_why_it_cannot_reapply(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(lineage, "_ENTRIES_BETWEEN_RECOVERIES_MAX", 0)
+    scene.recover()
+    scene.kv.put_many(OLD)
+    scene.run("backup", "file.backup")
+    scene.recover()
+    assert "only within a million log entries" in scene.repair("file.backup", ALL, "--reapply")
+
+
+def test_the_printed_command_does_not_name_a_pipe(scene: Scene) -> None:
+    scene.kv.put("changed", "old")
+    with scene.rolled_back():
+        scene.kv.put("changed", "lost")
+        scene.run("backup", "file.backup")
+    scene.recover()
+    reading, writing = os.pipe()
+    with open(writing, "wb") as pipe:
+        pipe.write(Path("file.backup").read_bytes())
+    with open(reading, "rb"):
+        advice = scene.repair(f"/dev/fd/{reading}")
+    assert printed_command(advice)[:2] == ["restore", "FILE"]
 
 
 def test_a_repair_that_is_refused_midway_does_not_claim_to_have_written_nothing(
