@@ -160,16 +160,16 @@ def node_state(status: ClusterStatus, node: NodeStatus) -> str:
     "up"."""
     if not node.is_reachable:
         return unreachable_state(node)
-    if is_outdated(node):
-        return "outdated"
-    if node.short_of_space:
-        return "full"
-    if node.node_id in status.badly_linked_nodes:
-        return "degraded"
-    if node.unfit_reason:
-        return "unfit"
-    if node.overload_ms:
-        return "overloaded"
+    troubles = {
+        "outdated": is_outdated(node),
+        "full": node.short_of_space,
+        "degraded": node.node_id in status.badly_linked_nodes,
+        "unfit": node.unfit_reason,
+        "overloaded": node.overload_ms,
+    }
+    for state, applies in troubles.items():
+        if applies:
+            return state
     return (status.shape and membership_change(status.shape, node)) or "up"
 
 

@@ -10,11 +10,13 @@ and its own log against the watermark that the peer reports. The node with the w
 | outdated, but the cluster has gone on with it | refuses the witness | exits, and keeps its data |
 | the same, and the witness has gone on too | accepts the witness | warns, and accepts the node |
 | the same, but at a retired address | leaves its groups | refuses it, once it has a leader |
+| the same, but the witness finds no leader | refuses the witness | exits after 15 s |
 | possibly the last copy of some data | is not checked | keeps no watermark |
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
@@ -28,6 +30,9 @@ from kvstore.cluster.partition.meta import why_data_is_needed
 from kvstore.cluster.watermarks import LogProgress, Verdict, Watermark, compare
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.service.peer.rejection import HandshakeRejection
+
+_LEADER_WAIT_S: Final = 15.0
+"""How long a witness waits for its own cluster, before it takes one at new addresses for that."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -62,12 +67,13 @@ class PeerWatermarks:
         self._is_checked: dict[ReplicaId, bool] = {}
         self._reported: dict[ReplicaId, Watermark | None] = {}
         """The watermark of this node at each peer that it has accepted since its start."""
+        self._in_doubt_since_s: dict[ReplicaId, float] = {}
 
     def update_map(self, cluster_map: ClusterMap) -> None:
         """Switches to a new cluster map, and forgets the replicas that have left the cluster."""
         self._map = cluster_map
         self._is_checked.clear()
-        for known in (self.by_replica, self.refused, self._reported):
+        for known in (self.by_replica, self.refused, self._reported, self._in_doubt_since_s):
             for replica in [each for each in known if cluster_map.has_replaced(each)]:
                 del known[replica]
 
@@ -123,15 +129,24 @@ class PeerWatermarks:
             return None
         node, address = self._map.replica(sender), handshake.address
         name = _name_of(node, sender)
-        if verdict is Verdict.GONE_ON and node is not None and node.address == address:
-            return self._give_up_watermark(sender, name)
         reason = f"{name} {OUTDATED_COPY}"
+        if verdict is Verdict.GONE_ON:
+            if node is not None and node.address == address:
+                return self._give_up_watermark(sender, name)
+            # The sender is an old machine, or the cluster has gone on at new addresses. Only a
+            # cluster that runs without the sender proves the former.
+            if not (address and self._has_meta_leader()):
+                if address and self._doubted_for_s(sender) >= _LEADER_WAIT_S:
+                    doubt = "if that machine is retired, only stop it, and start this node again"
+                    return self._give_up_watermark(sender, f"{name} at {address} ({doubt})")
+                return HandshakeRejection(reason)
         self.refused[sender] = f"{reason} at {address}" if address else reason
-        # Old machines can go on among themselves. Only a cluster that runs without them proves it.
-        is_old_machine = bool(address) and self._has_meta_leader()
-        return HandshakeRejection(
-            reason, is_permanent=verdict is Verdict.OUTDATED or is_old_machine
-        )
+        return HandshakeRejection(reason, is_permanent=True)
+
+    def _doubted_for_s(self, sender: ReplicaId) -> float:
+        """Returns the time since the first call for `sender` after its last accepted handshake."""
+        now_s = asyncio.get_running_loop().time()
+        return now_s - self._in_doubt_since_s.setdefault(sender, now_s)
 
     def _give_up_watermark(self, sender: ReplicaId, name: str) -> HandshakeRejection | None:
         """Accepts `sender`, with whose outdated log the cluster has gone on, or stops this node."""
@@ -150,6 +165,7 @@ class PeerWatermarks:
             return
         self._reported[sender] = handshake.receiver_watermark
         self.refused.pop(sender, None)
+        self._in_doubt_since_s.pop(sender, None)
         if progress is None or handshake.recovery_index != cluster_map.recovery_index:
             return
         before, watermark = self.watermark_of(sender), progress.watermark()

@@ -7,7 +7,7 @@ from itertools import permutations
 import pytest
 
 from kvstore.client.admin.access import UserManager
-from tests.simulation.careless.site import a_site
+from tests.simulation.careless.site import a_site, edit
 from tests.simulation.outdated.volumes import (
     block_calls_to_own_address,
     get,
@@ -93,6 +93,28 @@ def test_two_old_machines_that_have_elected_each_other_give_way(witness_restarts
         assert get(site) == "new"
 
 
+def test_the_newest_volume_exits_if_the_others_have_gone_on_at_new_addresses():
+    with a_site(partitions=1) as site:
+        start_with_old_value(site)
+        newest, *older = site.machines
+        volumes = [snapshot(machine) for machine in older]
+        put(site, "new")
+        newest.crash()
+        for machine, volume in zip(older, volumes, strict=True):
+            roll_back(machine, volume)
+            machine.change_address(f"new-{machine.name}:7001")
+        addresses = {each.name: each.settings.advertised_address for each in site.machines}
+        for machine in older:
+            edit(machine, initial_nodes=addresses)
+        site.start(*older)
+        site.admin = site.program_at(*older, timeout_s=30)
+        put(site, "after the rollback")
+        newest.start()
+        site.until(lambda: newest.process.advice)
+        assert "Keep this directory" in newest.process.advice
+        assert has_kept_its_data(newest)
+
+
 def test_a_snapshot_from_the_time_as_a_single_node_does_not_serve_by_itself():
     with a_site(nodes=1, partitions=1, replicas=3) as site:
         start_with_old_value(site)
@@ -173,3 +195,15 @@ def test_calls_for_another_member_do_not_show_that_a_name_leads_here():
         n1.start()
         site.until(lambda: n5.process.advice)
         assert n1.running.me == replica
+
+
+def test_a_moved_node_does_not_take_its_old_machine_for_itself_if_both_boot_together():
+    with a_site(partitions=1) as site:
+        start_with_old_value(site)
+        n2 = site.machines[1]
+        old = leave_behind(site, n2)
+        n2.start()
+        site.wait(0.2)
+        old.start()
+        site.until(lambda: n2.process.advice or old.process.advice)
+        assert "another process uses a copy" in n2.process.advice + old.process.advice
