@@ -5,7 +5,7 @@
 
 Each node adds two partitions, and one client with a fixed rate of calls, which use all partitions
 equally. The counts are for one second, and include the work that an idle node does. A call that
-needs all partitions is made by one client alone, and the cheapest of five repetitions counts.
+needs all partitions is made by one client alone, and the cheapest of nine repetitions counts.
 
 The counts repeat exactly. They leave out HTTP/2, RocksDB, asyncio and the kernel.
 """
@@ -32,7 +32,7 @@ HEARTBEAT_S = 0.1
 WARM_UP_S = 0.05
 IDLE_S = 1.2
 """Two election timeouts, after which a node has done all its periodic work."""
-REPETITIONS = 5
+REPETITIONS = 9
 
 
 async def put(kv, keys):

@@ -12,7 +12,7 @@ from xxhash import xxh3_64_intdigest
 
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.net.status import CallFailed
-from kvstore.net.wire.peer import PeerHandshake, encode_peer_batch
+from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_peer_batch
 from kvstore.proof.simulation.runtime.network import SimulatedNetwork
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
@@ -97,7 +97,7 @@ class SimulatedLinks:
         self._broken_until_s: dict[ReplicaId, float] = {}
         self._cut_since_s: dict[ReplicaId, float] = {}
         """By peer: since when its current address has been unreachable."""
-        self._empty_batches: dict[ReplicaId, tuple[PeerHandshake, bytes, int]] = {}
+        self._headers: dict[ReplicaId, tuple[PeerHandshake, bytes]] = {}
         self.is_closed = False
 
     def set_peers(self, peers: Mapping[ReplicaId, Sequence[str]]) -> None:
@@ -209,17 +209,13 @@ class SimulatedLinks:
             self._on_stream_failed(to, stream)
 
     def _encode(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> tuple[bytes, int]:
-        """Returns an encoded message batch and its hash. Caches the frequent empty batches."""
-        introduction = self._introduce(to)
-        if not messages:
-            cached = self._empty_batches.get(to)
-            if cached is not None and (cached[0] is introduction or cached[0] == introduction):
-                return cached[1:]
-        data = encode_peer_batch(self._me, to, introduction, messages).SerializeToString()
-        digest = xxh3_64_intdigest(data)
-        if not messages:
-            self._empty_batches[to] = (introduction, data, digest)
-        return data, digest
+        """Returns an encoded message batch and its hash. Caches the header like `PeerStream`."""
+        handshake, header = self._introduce(to), self._headers.get(to)
+        if header is None or header[0] is not handshake:
+            encoded = encode_peer_batch(self._me, to, handshake, ()).SerializeToString()
+            header = self._headers[to] = handshake, encoded
+        data = header[1] + encode_messages(messages).SerializeToString() if messages else header[1]
+        return data, xxh3_64_intdigest(data)
 
     async def close(self) -> None:
         """Stops sending."""
