@@ -21,6 +21,7 @@ ROWS = {f"row/{number:03}": "0" for number in range(100)}
 class Cost(NamedTuple):
     seconds: float
     requests: int
+    merged_requests: int
 
 
 @contextmanager
@@ -45,8 +46,9 @@ def cost_of(stage, call, count, *, only_leaders, distances_s=()):
     began_s, program.sent[:] = stage.cluster.now_s, []
     for number in range(count):
         program.run(call(program.kv, number))
-    requests = sum(isinstance(each, kv_pb2.BatchRequest) for _, each in program.sent)
-    return Cost(stage.cluster.now_s - began_s, requests)
+    requests = [each for _, each in program.sent if isinstance(each, kv_pb2.BatchRequest)]
+    merged = sum(kv_pb2.SECTION_KIND_SCAN_MERGED in each.kinds for each in requests)
+    return Cost(stage.cluster.now_s - began_s, len(requests), merged)
 
 
 def assert_no_worse(stage, call=list_ten, count=LISTINGS, **options):
@@ -181,7 +183,10 @@ def test_an_export_is_still_read_by_all_leaders():
             writer.kv.put_many({f"large/{n}": bytes(20_000) for n in range(600)}, timeout_s=60)
         )
         leaders = cost_of(stage, export, 1, only_leaders=True)
-        assert cost_of(stage, export, 1, only_leaders=False).requests <= leaders.requests + 1
+        own = cost_of(stage, export, 1, only_leaders=False)
+        assert own.merged_requests == 1
+        # How many pages share a request depends on the order of the responses.
+        assert own.requests - own.merged_requests <= 1.3 * leaders.requests
 
 
 @pytest.mark.parametrize(("nodes", "partitions"), [(3, 1), (3, 128), (9, 16)])

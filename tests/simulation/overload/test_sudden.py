@@ -24,7 +24,7 @@ FIRST_SEED = 11
 
 
 @pytest.mark.parametrize(
-    ("name", "seeds"), [("hot-300", 1), ("costly-tasks", 1), *[(name, 5) for name in BURSTS]]
+    ("name", "seeds"), [("hot-300", 1), ("costly-tasks", 3), *[(name, 5) for name in BURSTS]]
 )
 def test_a_sudden_burst_costs_few_leaders_and_few_unknown_outcomes(name, seeds):
     toll = total([run(BURSTS[name], FIRST_SEED + each) for each in range(seeds)])
