@@ -238,6 +238,8 @@ def test_leaders_leave_a_very_slow_disk_if_another_disk_only_just_votes_in_time(
 
 def test_leaders_leave_a_node_that_is_short_of_cpu_while_the_third_voter_is_down():
     faults = (Fault("kill", 1), Fault("slow CPU", 0, 0.03, after_s=3))
-    outcome = run(Scenario(1, 3, is_busy=True, faults=faults))
+    scenario = Scenario(1, 3, is_busy=True, faults=faults)
+    outcome = run(scenario)
     assert (outcome.status.nodes[0].leads, outcome.writes.failed) == (0, 0)
-    assert outcome.writes.latency_s < 0.07
+    # Writes still need the slow node: from seed to seed, they take 30 to 120 ms.
+    assert outcome.writes.latency_s < 0.7 * run(scenario, "never").writes.latency_s
