@@ -95,7 +95,7 @@ class SimulatedLinks:
         self._connections: dict[tuple[int, str], _Connection] = {}
         """By stream and target machine."""
         self._broken_until_s: dict[ReplicaId, float] = {}
-        self._cut_since_s: dict[ReplicaId, float] = {}
+        self._silent_since_s: dict[ReplicaId, float] = {}
         """By peer: since when its current address has been unreachable."""
         self._headers: dict[ReplicaId, tuple[PeerHandshake, bytes]] = {}
         self.is_closed = False
@@ -110,7 +110,7 @@ class SimulatedLinks:
             else:
                 self._streams[to] = self._new_stream()
                 self._failed_attempts[to] = 0
-                self._cut_since_s.pop(to, None)
+                self._silent_since_s.pop(to, None)
         self._close_unused_sockets()
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
@@ -199,11 +199,12 @@ class SimulatedLinks:
             self._machine, target, lambda: self._on_batch_arrived(to, stream, target, data)
         )
         self._loop.kernel.record("send", self._machine, target, count, digest, delivery)
-        now_s = self._loop.time()
-        if delivery != "cut":
-            self._cut_since_s.pop(to, None)
+        now_s, server = self._loop.time(), self._directory.server_on(target)
+        answers_pings = delivery != "cut" and not (server is not None and server.loop.is_paused)
+        if answers_pings:
+            self._silent_since_s.pop(to, None)
         elif (
-            now_s - self._cut_since_s.setdefault(to, now_s) >= PING_TIMEOUT_S
+            now_s - self._silent_since_s.setdefault(to, now_s) >= PING_TIMEOUT_S
             and len(self._addresses[to]) > 1
         ):
             self._on_stream_failed(to, stream)
@@ -247,7 +248,7 @@ class SimulatedLinks:
         """Replaces a refused or failed stream: the peer's next address is tried after a backoff."""
         if self._streams.get(to) == stream and not self._loop.is_dead and not self.is_closed:
             self._failed_attempts[to] += 1
-            self._cut_since_s.pop(to, None)
+            self._silent_since_s.pop(to, None)
             if refusal is not None and refusal.code is REFUSED_PERMANENTLY:
                 self._loop.call_soon(self._on_refused, refusal.details)
             self._streams[to] = self._new_stream()

@@ -7,6 +7,8 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any, cast
 
+import pytest
+
 from kvstore.cluster.ids import ReplicaId
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.proof.simulation.runtime.peers import SimulatedLinks
@@ -25,10 +27,16 @@ class World:
         loop = SimpleNamespace(time=lambda: self.now_s, kernel=kernel, is_dead=False)
         route = SimpleNamespace(is_plain=True, count=lambda _size: None)
         network = SimpleNamespace(send_batch=self._send_batch, route=lambda _machines: route)
+        directory = SimpleNamespace(
+            machine_at=lambda address: address,
+            server_on=lambda name: SimpleNamespace(
+                loop=SimpleNamespace(is_paused=name == "paused")
+            ),
+        )
         self.links = SimulatedLinks(
             loop=cast("Any", loop),
             network=cast("Any", network),
-            directory=cast("Any", SimpleNamespace(machine_at=lambda address: address)),
+            directory=cast("Any", directory),
             machine="a",
             on_send=lambda _to, _messages: None,
             new_stream=count().__next__,
@@ -48,11 +56,12 @@ class World:
             self.links.send(PEER, ())
 
 
-def test_a_link_fails_over_from_an_unreachable_address_to_the_next() -> None:
+@pytest.mark.parametrize("first", ["cut", "paused"])
+def test_a_link_fails_over_from_an_unreachable_address_to_the_next(first: str) -> None:
     world = World()
-    world.links.set_peers({PEER: ("cut", "open")})
+    world.links.set_peers({PEER: (first, "open")})
     world.send_keep_alives(PING_TIMEOUT_S - 0.2)
-    assert set(world.sent_to) == {"cut"}
+    assert set(world.sent_to) == {first}
     world.send_keep_alives(1.0)
     world.sent_to.clear()
     world.send_keep_alives(10 * PING_TIMEOUT_S)
