@@ -145,7 +145,7 @@ class ChangedKeys:
     def _missing(self, revisions: Mapping[int, int]) -> int:
         """Returns how many revisions the watch is behind. Raises the error that has ended it."""
         if self._problem is not None:
-            raise self._problem
+            raise self._problem.with_traceback(None)
         if self._subscription is None:
             raise HistoryGone("the watch has not been started again after a failure")
         progress = self._subscription.progress

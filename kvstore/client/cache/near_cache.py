@@ -20,9 +20,11 @@ sends one of a partition's stale reads to a replica instead of the cache.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Awaitable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+from weakref import finalize, ref
 
 from kvstore.client.cache.near_stream import InvalidationStream, NearPartition
 from kvstore.client.consistency import Consistency, Level, Receipt, Stale
@@ -96,6 +98,8 @@ class NearCache:
     def _reset(self) -> None:
         self._entries = _new_entries(self.size_bytes)
         self.stream = InvalidationStream(self._core, self._entries.remove)
+        if self._core.has_sockets:
+            finalize(self, _stop_abandoned, ref(self.stream), os.getpid()).atexit = False
         self.hits = 0
         self.misses = 0
         self.yield_at_hits = HITS_IN_A_ROW_MAX
@@ -217,6 +221,13 @@ class NearCache:
     async def close(self) -> None:
         """Closes the change stream, after which the cache serves no reads."""
         await self.stream.close()
+
+
+def _stop_abandoned(weak: ref[InvalidationStream], pid: int) -> None:
+    """Stops the stream of a garbage-collected cache, whose task would keep the client alive."""
+    stream = weak()
+    if stream is not None and pid == os.getpid():
+        stream.stop_from_any_thread()
 
 
 def _new_entries(size_bytes: int) -> Moka[bytes, CacheEntry]:

@@ -13,6 +13,7 @@ import asyncio
 import math
 from asyncio import Future, Task
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -169,6 +170,12 @@ class InvalidationStream:
             self._task.cancel()
             await asyncio.wait((self._task,))
         self._mark_stopped("the client is closed")
+
+    def stop_from_any_thread(self) -> None:
+        """Cancels the stream without waiting for it."""
+        if self._task is not None:
+            with suppress(RuntimeError):  # the event loop is closed
+                self._task.get_loop().call_soon_threadsafe(self._task.cancel)
 
     async def _run(self, dispatcher: Dispatcher) -> None:
         failures = 0

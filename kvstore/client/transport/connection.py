@@ -408,6 +408,8 @@ class ConnectionPool:
         self._by_address: dict[str, NodeConnection] = {}
         self.fallback_routes = FallbackRoutes(open_channel)
         self.health = NodeHealth(asyncio.get_running_loop().time, self.is_down)
+        self.closer: object = None
+        """Closes this pool if its client is dropped (abandoned.py)."""
 
     def to(self, address: str) -> NodeConnection:
         """Returns the connection to `address`, creating it on first use."""

@@ -138,8 +138,8 @@ class NodeHealth:
         self.reports: dict[str, _Report] = {}
         """The latest report of each node that has a delay. Empty in a healthy cluster, so the
         frequent paths test only this."""
-        self.on_overload_end: Callable[[], object] | None = None
-        """Called when a node no longer counts as overloaded."""
+        self.on_overload_end: Callable[[], Callable[[], object] | None] | None = None
+        """A weak reference to what is called when a node no longer counts as overloaded."""
 
     def adopt_map(self, cluster_map: ClusterMap) -> None:
         """Takes the addresses and replicas of a newer map. A leader that has left is forgotten."""
@@ -338,7 +338,9 @@ class NodeHealth:
         self.reports = reports  # other threads may be reading the former dict
         has_overload_ended = was_overloaded and not self._has_reported_overload(address)
         if has_overload_ended and self.on_overload_end is not None:
-            self.on_overload_end()
+            listener = self.on_overload_end()
+            if listener is not None:
+                listener()
 
     def _has_reported_overload(self, address: str) -> bool:
         report = self.reports.get(address)

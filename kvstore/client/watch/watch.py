@@ -165,7 +165,7 @@ class AsyncWatch(Generic[V]):
             if change is not None:
                 return change
         if is_first and inbox.problem is not None and not inbox.is_closed:
-            raise inbox.problem
+            raise inbox.problem.with_traceback(None)  # or each further call adds its frames
         return None
 
     @property

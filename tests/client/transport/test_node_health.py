@@ -164,7 +164,7 @@ def test_a_partition_has_readers_while_one_replica_is_usable(down, expected):
 )
 def test_only_the_overloaded_node_itself_ends_its_overload(report, ends):
     health, calls = Story([]).health, []
-    health.on_overload_end = lambda: calls.append(health.overloaded())
+    health.on_overload_end = lambda: lambda: calls.append(health.overloaded())
     health.record_delay("h:2", 300, False)
     health.record_delay("h:1", 900, True)
     health.record_delay(*report)

@@ -74,6 +74,17 @@ async def test_resuming_from_a_cursor_older_than_the_history_fails_at_once(
             pass
 
 
+async def test_the_error_of_a_watch_gains_no_frames_from_further_calls(kv: AsyncClient) -> None:
+    async with kv.watch(prefix="a") as changes:
+        changes._run.inbox.problem = HistoryGone("the watch fell behind")
+        depths = set()
+        for _ in range(3):
+            with pytest.raises(HistoryGone) as caught:
+                await anext(changes)
+            depths.add(len(caught.traceback))
+    assert len(depths) == 1
+
+
 async def test_a_watch_applies_the_codec_and_prefix_of_its_client(kv: AsyncClient) -> None:
     app = kv.prefixed("app/").with_codec(Codec.JSON)
     async with app.watch(prefix="user/") as changes:
