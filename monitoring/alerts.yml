@@ -3,7 +3,8 @@
 # severity critical: clients notice, or will soon, or a disaster would lose data.
 # warning: look at it within a day.
 #
-# The labels `namespace` and `service`, which the Prometheus Operator adds, tell clusters apart.
+# The labels `namespace` and `service`, which the Prometheus Operator adds, and the label `cluster`,
+# which you may give your targets, tell clusters apart.
 groups:
   - name: kvstore
     rules:
@@ -16,13 +17,13 @@ groups:
           or changes(up{job="kvstore"}[5m]) > 4
           or resets(process_cpu_seconds_total{job="kvstore"}[21m]) > 3
           or (
-            count by (job, namespace, service) (last_over_time(up{job="kvstore"}[2m]))
-            < max by (job, namespace, service) (kvstore_nodes)
-            and max by (job, namespace, service) (kvstore_silent_nodes) > 0
+            count by (job, namespace, service, cluster) (last_over_time(up{job="kvstore"}[2m]))
+            < max by (job, namespace, service, cluster) (kvstore_nodes)
+            and max by (job, namespace, service, cluster) (kvstore_silent_nodes) > 0
           )
           or (
-            max by (job, namespace, service) (max_over_time(up{job="kvstore"}[6h]))
-            unless max by (job, namespace, service) (up{job="kvstore"})
+            max by (job, namespace, service, cluster) (max_over_time(up{job="kvstore"}[6h]))
+            unless max by (job, namespace, service, cluster) (up{job="kvstore"})
           )
         for: 1m
         labels: {severity: critical}
@@ -55,8 +56,8 @@ groups:
       - alert: KvstoreSinglePointOfFailure
         # The last part keeps a long rolling restart from counting.
         expr: >-
-          sum by (job, namespace, service, loss) (kvstore_groups_at_risk{avoidable="true"}) > 0
-          unless on (job, namespace, service)
+          sum by (job, namespace, service, cluster, loss) (kvstore_groups_at_risk{avoidable="true"}) > 0
+          unless on (job, namespace, service, cluster)
           abs(time() - process_start_time_seconds{job="kvstore"}) < 300
         for: 30m
         labels: {severity: warning}
@@ -126,7 +127,7 @@ groups:
         expr: >-
           rate(kvstore_raft_elections_total[5m]) > 0
           unless changes(kvstore_map_epoch[5m]) > 0
-          unless on (job, namespace, service)
+          unless on (job, namespace, service, cluster)
           abs(time() - process_start_time_seconds{job="kvstore"}) < 300
         for: 20m
         labels: {severity: warning}
@@ -169,7 +170,7 @@ groups:
         expr: kvstore_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The {{ $labels.certificate }} certificate of node {{ $labels.instance }} expires within 30 days."
+          summary: "A certificate at {{ $labels.instance }} expires within 30 days: {{ $labels.certificate }}."
 
       - alert: KvstoreConnectionsRunOut
         expr: process_open_fds{job="kvstore"} > 0.7 * process_max_fds
@@ -186,8 +187,8 @@ groups:
           up{job="kvstore-mirror"} == 0
           or changes(up{job="kvstore-mirror"}[20m]) > 4
           or (
-            max by (job, namespace, service) (max_over_time(up{job="kvstore-mirror"}[6h]))
-            unless max by (job, namespace, service) (up{job="kvstore-mirror"})
+            max by (job, namespace, service, cluster) (max_over_time(up{job="kvstore-mirror"}[6h]))
+            unless max by (job, namespace, service, cluster) (up{job="kvstore-mirror"})
           )
         for: 5m
         labels: {severity: critical}
@@ -221,8 +222,8 @@ groups:
           up{job="kvstore-backup"} == 0
           or changes(up{job="kvstore-backup"}[20m]) > 4
           or (
-            max by (job, namespace, service) (max_over_time(up{job="kvstore-backup"}[6h]))
-            unless max by (job, namespace, service) (up{job="kvstore-backup"})
+            max by (job, namespace, service, cluster) (max_over_time(up{job="kvstore-backup"}[6h]))
+            unless max by (job, namespace, service, cluster) (up{job="kvstore-backup"})
           )
         for: 5m
         labels: {severity: critical}

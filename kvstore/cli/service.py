@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from http import HTTPStatus
 from types import FrameType
 from typing import Final
 
+from kvstore.cli.service_certificates import ServiceCertificates
+from kvstore.console.printing import print_message
 from kvstore.errors import CannotStartYet, ConfigurationError, ResourceExhausted, Unavailable
 from kvstore.metrics.http_port import METRICS_TYPE, HttpPort, probe_response, text_response
 from kvstore.metrics.services import ServiceMetrics
 from kvstore.net.http1 import HttpResponse
+from kvstore.security.tls import Tls
 from kvstore.system.file_errors import FileErrorKind, classify_error
 
 _EXIT_TERMINATED: Final = 128 + signal.SIGTERM
@@ -22,20 +25,23 @@ _EXIT_TERMINATED: Final = 128 + signal.SIGTERM
 
 @asynccontextmanager
 async def as_service(
-    listen: str | None, metrics: Callable[[], ServiceMetrics]
+    listen: str | None, metrics: Callable[[], ServiceMetrics], tls: Mapping[str, Tls | None]
 ) -> AsyncIterator[None]:
     """Runs the block as a service. SIGTERM cancels the block, and the code after it continues.
 
     If `listen` ("host:port") is given, serves /healthz there, and /metrics with what `metrics`
-    returns at each scrape. Errors pass through `restart_on_temporary_problems`.
+    returns at each scrape. Warns before a certificate in `tls` expires. Errors pass through
+    `restart_on_temporary_problems`.
     """
     started_s = time.monotonic()
+    certificates = ServiceCertificates(tls, print_message)
 
     def lines() -> Iterator[str]:
-        return metrics().lines(uptime_s=time.monotonic() - started_s)
+        yield from metrics().lines(uptime_s=time.monotonic() - started_s)
+        yield from certificates.lines()
 
     with restart_on_temporary_problems(), stop_on_sigterm():
-        async with ServicePort(listen, lines) if listen else nullcontext():
+        async with certificates.watching(), ServicePort(listen, lines) if listen else nullcontext():
             yield
 
 

@@ -18,6 +18,7 @@ from kvstore.metrics.families import MetricFamily
 from kvstore.metrics.sources import MetricSources
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import SectionStatus
+from kvstore.security import expiry
 from kvstore.service.rpc.listener import files_max
 from kvstore.system.exposition import Labels, MetricKind, MetricValue
 from kvstore.system.memory import resident_bytes
@@ -233,9 +234,10 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             ("node", "cluster", "version", "zone"),
         ),
         MetricFamily(
-            "kvstore_certificate_expiry_timestamp_seconds",
+            expiry.METRIC,
             MetricKind.GAUGE,
-            "When the node's certificate expires, and the first CA certificate of its chain.",
+            "When a certificate expires: the node's, its CA's, and those of the 16 users that"
+            " expire first. Gateways, mirrors and backups report their own.",
             lambda sources: {(kind,): at for kind, at in sources.certificate_expiries().items()},
             ("certificate",),
             alert_when="Less than 30 days from now.",
@@ -561,6 +563,14 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "Scrubs in which replicas differed.",
             lambda sources: sources.this_node.host.parts.scrubber.mismatches,
             alert_when="It rises: a disk or memory is damaged.",
+        ),
+        MetricFamily(
+            "kvstore_lock_records",
+            MetricKind.GAUGE,
+            "Records of [fencing tokens](../use/locks.md#what-a-lock-leaves-behind) on this node,"
+            " as counted by the scrubs since its start.",
+            lambda sources: sum(sources.this_node.host.parts.scrubber.lock_records.values()),
+            alert_when="It keeps growing: a program makes up new names for locks.",
         ),
         MetricFamily(
             "kvstore_rebuilds",

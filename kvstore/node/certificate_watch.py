@@ -6,23 +6,19 @@ import asyncio
 import os
 import ssl
 import stat
-import time
 from typing import Final
 
 import structlog
 
 from kvstore.errors import CannotStartYet, ConfigurationError
 from kvstore.security.certificates import read_node_name
-from kvstore.security.chain import CertificateExpiry, chain_expiries, self_handshake_error
+from kvstore.security.chain import chain_expiries, self_handshake_error
+from kvstore.security.expiry import CHECK_INTERVAL_S, CertificateExpiry, ExpiryNotices
 from kvstore.security.tls import Tls, TlsCredentials, VersionMin
 from kvstore.security.tls_contexts import Path
 from kvstore.security.tls_errors import OWN_EXPIRED, OWN_NOT_YET_VALID
 
-CHECK_INTERVAL_S: Final = 10.0
 _BAD_CHECKS_BEFORE_LOG: Final = 2
-_DAY_S: Final = 86_400
-_NOTICE_DAYS: Final = (30, 1, 0)
-"""The node logs a notice this many days before a certificate expires."""
 
 _log = structlog.get_logger("kvstore.node")
 
@@ -41,8 +37,7 @@ class CertificateMonitor:
         self._name: str | None = None
         """The node name in the certificate in use."""
         self._expiries: list[CertificateExpiry] = []
-        self._notices_logged: dict[CertificateExpiry, int] = {}
-        """For each certificate, how many of the thresholds in _NOTICE_DAYS have been logged."""
+        self._notices = ExpiryNotices()
         self._bad_checks = 0
         self.credentials: Final = TlsCredentials(files, version_min, self._validate_new_files)
         self._loads_seen = self.credentials.loads
@@ -69,7 +64,6 @@ class CertificateMonitor:
             error = CannotStartYet if is_untimely else ConfigurationError
             raise error(f"the certificate in {cert} is not usable: {defect}")
         self._name, self._expiries = name, chain_expiries(cert, self._files.ca)
-        self._notices_logged.clear()
         self._log_expiries()
 
     async def run(self) -> None:
@@ -95,14 +89,9 @@ class CertificateMonitor:
         self._log_expiries()
 
     def _log_expiries(self) -> None:
-        """Logs one notice each time a certificate passes a threshold in `_NOTICE_DAYS`."""
-        for expiry in self._expiries:
-            days = (expiry.at_s - time.time()) / _DAY_S
-            due = sum(days <= limit for limit in _NOTICE_DAYS)
-            if due > self._notices_logged.get(expiry, 0):
-                self._notices_logged[expiry] = due
-                log = _log.warning if due == 1 else _log.error
-                log("a certificate expires", file=expiry.file, reason=_expiry_message(expiry))
+        for expiry in self._notices.due(self._expiries):
+            log = _log.warning if expiry.urgency == 1 else _log.error
+            log("a certificate expires", file=expiry.file, reason=expiry.message())
 
     def expiries(self) -> dict[str, float]:
         """Returns the Unix times at which the node's certificate (key "node") and the earliest of
@@ -113,8 +102,7 @@ class CertificateMonitor:
 
     def warnings(self) -> list[str]:
         """Returns a sentence for each certificate problem that an operator should fix."""
-        soon_s = time.time() + _NOTICE_DAYS[0] * _DAY_S
-        found = [_expiry_message(each) for each in self._expiries if each.at_s <= soon_s]
+        found = [each.message() for each in self._expiries if each.urgency]
         if self.credentials.problem:
             found.append(f"new certificates cannot be used: {self.credentials.problem}")
         key = self.credentials.files.key
@@ -128,13 +116,3 @@ def _is_world_readable(file: Path) -> bool:
         return bool(os.stat(file).st_mode & stat.S_IROTH)
     except OSError:
         return False
-
-
-def _expiry_message(expiry: CertificateExpiry) -> str:
-    which = f"the CA certificate {expiry.ca!r}" if expiry.ca else "the certificate"
-    day = time.strftime("%Y-%m-%d", time.gmtime(expiry.at_s))
-    left_s = expiry.at_s - time.time()
-    if left_s <= 0:
-        return f"{which} in {expiry.file} expired on {day}: replace it"
-    left = f"{left_s // _DAY_S:.0f} days" if left_s >= 2 * _DAY_S else f"{left_s // 3600:.0f} hours"
-    return f"{which} in {expiry.file} expires in {left}, on {day}: replace it"

@@ -31,12 +31,14 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvstore.durable import locked_directory, make_directory, write_together
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, InvalidArgument
+from kvstore.security.access import check_name
 from kvstore.security.tls_contexts import NODE_URI_PREFIX, USER_URI_PREFIX
 from kvstore.small_files import read_small_file
 
 CA: Final = "ca"
 DAYS_DEFAULT: Final = 365
+REPLACE_CA: Final = "make a new CA in another directory (docs/operate/security.md)"
 _CA_DAYS: Final = 3650
 _CLOCK_SKEW: Final = timedelta(hours=1)
 _LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
@@ -84,6 +86,12 @@ class CertificateAuthority:
             )
         if key.public_key() != certificate.public_key():
             raise ConfigurationError(f"{key_file} is not the key of {pem}")
+        end = certificate.not_valid_after_utc
+        if end <= datetime.now(UTC):
+            raise ConfigurationError(
+                f"the CA in {pem} expired on {end:%Y-%m-%d}, so nobody would accept what it signs:"
+                f" {REPLACE_CA}"
+            )
         return cls(certificate, key)
 
     def write(self, folder: Path) -> None:
@@ -136,17 +144,10 @@ def create_certificates(
 ) -> bool:
     """Writes certificates for `users` and `nodes`. Node certificates are valid for all `hosts`.
 
-    Returns whether a CA had to be created. Raises ConfigurationError for invalid names, and
-    OSError.
+    Returns whether a CA had to be created. Raises ConfigurationError for invalid names or an
+    expired CA, and OSError.
     """
-    for name in (*nodes, *users):
-        if not _NAME.fullmatch(name) or name == CA:
-            raise ConfigurationError(
-                f"{name!r} is not a valid certificate name: 1 to 63 letters, digits, '.', '_' and"
-                f" '-', the first a letter or digit, and not {CA!r}"
-            )
-    if twice := sorted(set(nodes) & set(users)):
-        raise ConfigurationError(f"{twice[0]} is both a node and a user: give them different names")
+    _check_names(nodes, users)
     for host in hosts:
         _general_name(host)
     make_directory(folder)
@@ -161,6 +162,24 @@ def create_certificates(
         for user in users:
             authority.issue(folder, USER_URI_PREFIX + user, (), days)
     return found is None
+
+
+def _check_names(nodes: Sequence[str], users: Sequence[str]) -> None:
+    for name in nodes:
+        if not _NAME.fullmatch(name):
+            raise ConfigurationError(
+                f"{name!r} is not a valid certificate name: 1 to 63 letters, digits, '.', '_' and"
+                " '-', the first a letter or digit"
+            )
+    for name in users:
+        try:
+            check_name("the user", name)
+        except InvalidArgument as problem:
+            raise ConfigurationError(f"not a valid certificate name: {problem}") from None
+    if CA in (*nodes, *users):
+        raise ConfigurationError(f"{CA!r} is not a valid certificate name: the CA's files have it")
+    if twice := sorted(set(nodes) & set(users)):
+        raise ConfigurationError(f"{twice[0]} is both a node and a user: give them different names")
 
 
 def read_node_name(path: str | os.PathLike[str]) -> str | None:

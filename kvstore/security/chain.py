@@ -1,4 +1,4 @@
-"""Checks a node's certificate and its chain: whether peers would accept them, and when
+"""Checks a certificate and its chain: whether peers would accept them, and when
 they expire."""
 
 from __future__ import annotations
@@ -6,28 +6,19 @@ from __future__ import annotations
 import os
 import ssl
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 from kvstore.security.certificates import read_certificates
+from kvstore.security.expiry import CertificateExpiry
+from kvstore.security.tls import Tls
 from kvstore.security.tls_contexts import Path
 from kvstore.security.tls_errors import describe_own_certificate_error
 
 _ROUND_TRIPS: Final = 3
 """The round trips of an in-memory handshake: enough for TLS 1.2, or for TLS 1.3 with a retry."""
-
-
-@dataclass(frozen=True, slots=True)
-class CertificateExpiry:
-    """When one certificate of a chain expires."""
-
-    file: str
-    at_s: float
-    ca: str = ""
-    """The subject of a CA certificate; empty for the node's own certificate."""
 
 
 def self_handshake_error(client_context: ssl.SSLContext, server_context: ssl.SSLContext) -> str:
@@ -63,6 +54,18 @@ def chain_expiries(cert: Path, ca: Path) -> list[CertificateExpiry]:
         found.append(
             CertificateExpiry(os.fspath(unused.pop(current)), _expires_at_s(current), subject)
         )
+    return found
+
+
+def expiries_of(files: Tls) -> list[CertificateExpiry]:
+    """Returns the expiries of a client's chain, and of the CA that it trusts. Of several CAs that
+    the chain does not name, only the last to expire is sure to matter. Raises ConfigurationError.
+    """
+    found = [] if files.cert is None else chain_expiries(files.cert, files.ca)
+    ca_file = os.fspath(files.ca)
+    if all(each.file != ca_file for each in found):
+        last = max(read_certificates(ca_file), key=_expires_at_s)
+        found.append(CertificateExpiry(ca_file, _expires_at_s(last), last.subject.rfc4514_string()))
     return found
 
 

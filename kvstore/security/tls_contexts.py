@@ -84,6 +84,12 @@ def peer_certificate_names(
     return node, user
 
 
+def peer_certificate_expiry_s(connection: ssl.SSLObject) -> float:
+    """Returns the Unix time at which the peer's certificate expires. The peer must have one."""
+    certificate: Any = connection.getpeercert()
+    return ssl.cert_time_to_seconds(certificate["notAfter"])
+
+
 def node_certificate_error(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
     """Returns an error message if the peer did not present a node's certificate, and "" if it
     did."""

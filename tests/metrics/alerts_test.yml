@@ -200,3 +200,35 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: three, loss: zone}
             exp_annotations: {summary: "8 Raft groups would stop after the loss of one zone."}
+
+  - name: a cluster that vanishes beside another, in a Prometheus without the operator
+    interval: 1m
+    input_series:
+      - series: up{job="kvstore", instance="a1", cluster="a"}
+        values: 1x20
+      - series: up{job="kvstore", instance="b1", cluster="b"}
+        values: 1x5 stale
+    alert_rule_test:
+      - alertname: KvstoreNodeDown
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvstore, cluster: b}
+            exp_annotations: {summary: "Nodes have vanished from the targets of Prometheus."}
+
+  - name: the certificates of a user and of a gateway expire, and that of a mirror does not
+    interval: 1m
+    input_series:
+      - series: kvstore_certificate_expiry_timestamp_seconds{instance="n1", certificate="user ada"}
+        values: 2500000x2
+      - series: kvstore_certificate_expiry_timestamp_seconds{instance="web", certificate="listen"}
+        values: 2500000x2
+      - series: kvstore_certificate_expiry_timestamp_seconds{instance="mirror", certificate="client"}
+        values: 2700000x2
+    alert_rule_test:
+      - alertname: KvstoreCertificateExpires
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, certificate: user ada}
+            exp_annotations: {summary: "A certificate at n1 expires within 30 days: user ada."}
+          - exp_labels: {severity: warning, instance: web, certificate: listen}
+            exp_annotations: {summary: "A certificate at web expires within 30 days: listen."}

@@ -60,9 +60,7 @@ def test_certificate_expiry_is_logged_once_at_each_threshold(
     watch = watching(certs)
     seen = []
     for days in (0.5, 2, 20, 30.5, 30.6, 32, 40):
-        monkeypatch.setattr(
-            "kvstore.node.certificate_watch.time.time", lambda d=days: now + d * day_s
-        )
+        monkeypatch.setattr("kvstore.security.expiry.time.time", lambda d=days: now + d * day_s)
         with capture_logs() as logs:
             watch.check_files()
         seen.append([each["log_level"] for each in logs])

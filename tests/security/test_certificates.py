@@ -12,8 +12,10 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from kvstore.errors import ConfigurationError
+from kvstore.security import certificates
 from kvstore.security.certificates import create_certificates, read_certificates, read_node_name
 from tests.conftest import Command, error_line
 from tests.service.local_server import LocalServer
@@ -121,3 +123,35 @@ def test_certs_create_reports_what_it_has_created(command: Command, tmp_path: Pa
     context.load_cert_chain(tmp_path / "ada.pem", tmp_path / "ada.key")
     left = read_certificates(tmp_path / "ada.pem")[0].not_valid_after_utc - datetime.now(UTC)
     assert left.days in (364, 365)
+
+
+@pytest.mark.parametrize("name", ["ada@example.com", "a" * 64])
+def test_every_valid_name_of_a_user_gets_a_certificate(certs: Certs, name: str) -> None:
+    certs.make(users=[name])
+    (made,) = read_certificates(certs.folder / f"{name}.pem")
+    names = made.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert names.get_values_for_type(x509.UniformResourceIdentifier) == [f"kvstore://user/{name}"]
+    assert certs.of(name).problem == ""
+
+
+def make_ca(folder: Path, days: int) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(certificates, "_CLOCK_SKEW", timedelta(days=9))
+        patch.setattr(certificates, "_CA_DAYS", days)
+        certificates.CertificateAuthority.generate().write(folder)
+
+
+def test_an_expired_ca_signs_nothing(tmp_path: Path) -> None:
+    make_ca(tmp_path, days=-1)
+    with pytest.raises(ConfigurationError, match=r"expired on .* make a new CA"):
+        create_certificates(tmp_path, ["n1"])
+    assert not (tmp_path / "n1.pem").exists()
+
+
+@pytest.mark.parametrize(("days", "is_warned"), [("99", False), ("101", True)])
+def test_certs_create_warns_if_the_ca_expires_first(
+    command: Command, tmp_path: Path, days: str, *, is_warned: bool
+) -> None:
+    make_ca(tmp_path, days=100)
+    result = command("certs", "create", str(tmp_path), "--users", "ada", "--days", days)
+    assert ("only until the CA expires" in result.err) == is_warned

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from argparse import Namespace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -52,14 +53,20 @@ def add_create(parser: Parser) -> None:
 
 
 def _create(_options: Options, args: Namespace) -> None:
-    from kvstore.security.certificates import DAYS_DEFAULT, create_certificates  # noqa: PLC0415 - not for --help
+    from kvstore.security import certificates  # noqa: PLC0415 - not for --help
 
     nodes, users, hosts = (split_list(each or "") for each in (args.nodes, args.users, args.hosts))
     if not nodes and not users:
         raise ConfigurationError("no names were given: pass --nodes n1,n2,n3 or --users NAME")
     folder = expand_home(args.folder)
-    is_new = create_certificates(folder, nodes, users, hosts, args.days or DAYS_DEFAULT)
+    days = args.days or certificates.DAYS_DEFAULT
+    is_new = certificates.create_certificates(folder, nodes, users, hosts, days)
     if is_new:
         print_message(f"made a CA; keep {folder / 'ca.key'} away from nodes and clients")
     names = ", ".join((*nodes, *users))
     print_message(f"made certificates and keys of {names} in {folder}")
+    ca_end = certificates.read_certificates(folder / "ca.pem")[0].not_valid_after_utc
+    if not is_new and ca_end < datetime.now(UTC) + timedelta(days=days):
+        print_message(
+            f"they work only until the CA expires, on {ca_end:%Y-%m-%d}: {certificates.REPLACE_CA}"
+        )

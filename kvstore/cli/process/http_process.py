@@ -53,7 +53,8 @@ async def _serve(process: GatewayProcess) -> None:
         stack.push_async_callback(logins.aclose)
         readiness = Readiness(logins, _health_checks(process.options, stack))
         if args.metrics_listen:
-            pages = partial(metrics, server), partial(outage_reason, server, readiness)
+            lines = process.with_certificates(partial(metrics, server))
+            pages = lines, partial(outage_reason, server, readiness)
             await stack.enter_async_context(ServicePort(args.metrics_listen, *pages))
         is_open = await process.wait_for_cluster(logins.cluster_allows_anonymous)
         if args.metrics_listen:

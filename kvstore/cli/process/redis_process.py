@@ -35,8 +35,9 @@ async def _serve(process: GatewayProcess) -> None:
         gateway = await stack.enter_async_context(RedisGateway(process.connect, settings))
         if args.metrics_listen:
             monitor = GatewayMonitor(gateway, process.host, process.port, has_tls=bool(process.tls))
+            lines = process.with_certificates(monitor.lines)
             await stack.enter_async_context(
-                ServicePort(args.metrics_listen, monitor.lines, monitor.outage_reason)
+                ServicePort(args.metrics_listen, lines, monitor.outage_reason)
             )
         is_open = await process.wait_for_cluster(gateway.shared.users.cluster_allows_anonymous)
         if is_open and process.options.tls_cert:

@@ -35,8 +35,9 @@ async def run_mirror(
     """Runs the mirror and prints its status, until it fails or is stopped."""
     async with target_options.client() as target:
         mirror = Mirror(source, target, args.prefix, print_message, read_only=args.read_only)
+        tls = {"client": options.tls, "target": target_options.tls}
         with closing(mirror):
-            async with as_service(args.metrics_listen, lambda: _metrics(mirror.status)):
+            async with as_service(args.metrics_listen, lambda: _metrics(mirror.status), tls):
                 confirm = partial(confirm_overwrite, source, mirror.target)
                 await mirror.start(overwrite=args.overwrite, confirm=confirm)
                 if not args.read_only:

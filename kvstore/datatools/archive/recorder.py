@@ -62,7 +62,7 @@ _REPEAT_ERROR_S: Final = 60.0
 _USERS_EVERY_S: Final = 2.0
 _USERS_TIMEOUT_S: Final = 10.0
 _USERS_REFUSED_S: Final = 300.0
-"""The pause of a backup that may not read the users. The nodes log each refusal."""
+"""The pause of a backup that may not read the users."""
 _BASE: Final = "base"
 _RETENTION: Final = "retention"
 _TEMPORARY: Final = (Unavailable, ResourceExhausted, ScanExpired)

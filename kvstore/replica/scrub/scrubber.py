@@ -103,6 +103,8 @@ class Scrubber(HostPart):
         interval_ticks = policy.interval_ticks if policy.bytes_per_tick else None
         self.comparisons: Final = ScrubComparisons(shared, interval_ticks, self._on_verdict)
         self.records: Final[dict[GroupId, ScrubRecord]] = {}
+        self.lock_records: Final[dict[GroupId, int]] = {}
+        """How many records of fencing tokens each replica had when it was last hashed."""
         self.finished = 0
         """The number of finished scrubs. It stands still while any group is `_unchecked`, or else
         the scrubs of small groups would hide that a large one is never hashed."""
@@ -141,6 +143,7 @@ class Scrubber(HostPart):
         self._drop(group)
         self._last_at_start.pop(group, None)
         self.records.pop(group, None)
+        self.lock_records.pop(group, None)
         self._unchecked.discard(group)
         self.comparisons.drop(group)
 
@@ -211,6 +214,7 @@ class Scrubber(HostPart):
         for job in self._throttle.tick(self._jobs.values(), self._allowance):
             where = job.group, job.term, job.index
             if job.problem is None:
+                self.lock_records[job.group] = job.hasher.lock_records
                 self._report(*where, job.hash)
             else:
                 self._on_unreadable(*where, job.problem)

@@ -10,6 +10,7 @@ stored Raft configuration and the generation.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
@@ -21,7 +22,13 @@ from kvstore.codec.peer.snapshot import encode_records
 from kvstore.errors import CorruptionError
 from kvstore.replica.disk.allowance import TickAllowance
 from kvstore.storage.engine.engine import Engine, ViewPages
-from kvstore.storage.engine.keys import Keyspace, keyspace_prefix, replica_end, replica_prefix
+from kvstore.storage.engine.keys import (
+    Keyspace,
+    keyspace_end,
+    keyspace_prefix,
+    replica_end,
+    replica_prefix,
+)
 
 PAGE_BYTES: Final = 64 << 10
 _PAGE_KEYS_MAX: Final = 1024
@@ -42,6 +49,10 @@ class StateHasher:
         view = engine.view(prefix, replica_end(group, generation))
         self._pages = ViewPages(view, prefix, _PAGE_KEYS_MAX)
         self._configuration_key = keyspace_prefix(group, generation, Keyspace.CONFIGURATION)
+        self._fences_start = keyspace_prefix(group, generation, Keyspace.FENCES)
+        self._fences_end = keyspace_end(group, generation, Keyspace.FENCES)
+        self.lock_records = 0
+        """The records of fencing tokens among those that were read."""
         self._digest = xxhash.xxh3_64()
         self.hash: int | None = None
         """None until the whole state is read."""
@@ -53,6 +64,8 @@ class StateHasher:
         if self._configuration_key in keys[:_SINGLE_RECORDS]:
             position = keys.index(self._configuration_key)
             del keys[position], values[position]
+        first_fence = bisect_left(keys, self._fences_start)
+        self.lock_records += bisect_left(keys, self._fences_end) - first_fence
         data = encode_records(len(self._pages.prefix), keys, values)
         self._digest.update(data)
         if self._pages.is_exhausted:

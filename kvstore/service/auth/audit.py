@@ -17,6 +17,7 @@ import structlog
 from google.protobuf.message import Message
 
 from kvstore.codec.text import to_cell
+from kvstore.generated.kvstore.v1.admin_pb2 import GetAccessRequest
 from kvstore.security.access import PREFIXES_MAX, AccessChange
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 
@@ -68,7 +69,15 @@ def log_login(caller_context: CallerContext) -> None:
 
 
 def log_admin_call(caller_context: CallerContext, call: str, request: Message) -> None:
-    """Logs a call that needs admin rights, with the fields of its request."""
+    """Logs a call that needs admin rights, with the fields of its request.
+
+    Reads of the users are logged once for each connection and version of the users, because a
+    repeat reveals nothing new, and a continuous backup makes one every two seconds.
+    """
+    if isinstance(request, GetAccessRequest):
+        if request.with_token_hashes in caller_context.logged_reads:
+            return
+        caller_context.logged_reads.add(request.with_token_hashes)
     _log.info("admin call", call=call, **dict(_fields_of(request)) | _caller_fields(caller_context))
 
 

@@ -43,6 +43,8 @@ class CallerContext:
     """For an admin call: checks the caller against the latest users. Raises CallFailed."""
     ranges: list[KeyRange] | None = field(default=None, compare=False)
     """The key ranges that a long-running call keeps reading."""
+    logged_reads: set[bool] = field(default_factory=set, compare=False)
+    """For each logged read of this version of the users: whether it included token hashes."""
 
     @property
     def is_cluster_member(self) -> bool:

@@ -52,6 +52,7 @@ from kvstore.service.auth.caller_context import (
     is_member,
 )
 from kvstore.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
+from kvstore.service.auth.user_certificates import UserCertificates
 from kvstore.service.rpc.handlers import Context, Methods, as_status
 
 _CALLERS_MAX: Final = 64
@@ -121,6 +122,10 @@ class AuthInterceptor:
         self._checked_access = meta.access
         """The users and roles against which the calls in `_long_calls` were last checked."""
         self._long_calls: dict[Context, tuple[str, CallerContext]] = {}
+        self.certificates: Final = UserCertificates(self._is_user)
+
+    def _is_user(self, name: str) -> bool:
+        return not self._is_on or name in self._meta.access.users
 
     def wrap_methods(self, methods: Methods) -> Methods:
         """Returns `methods` with each handler wrapped in its permission check."""
@@ -223,6 +228,8 @@ class AuthInterceptor:
             or caller_context.access is not access
             or (caller_context.cluster_map is not cluster_map and context.caller.node is not None)
         ):
+            if not callers:  # the connection's first call
+                self._record_certificate(context.caller)
             is_new = caller_context is None or bool(caller_context.auth_error)
             caller_context = self._authenticate(context, access, cluster_map, *shown)
             if len(callers) >= _CALLERS_MAX:
@@ -237,6 +244,10 @@ class AuthInterceptor:
             ):
                 audit.log_login(caller_context)
         return caller_context
+
+    def _record_certificate(self, caller: Caller) -> None:
+        if caller.user is not None and caller.certificate_expires_s:
+            self.certificates.record(caller.user, caller.certificate_expires_s)
 
     def _authenticate(
         self,
@@ -368,6 +379,7 @@ class AuthInterceptor:
     def tick(self) -> None:
         """Terminates the running calls whose callers have lost the permission, and does the
         periodic work of refreshing the users and flushing the audit log."""
+        self.certificates.tick()
         if self._is_on:
             self._refresh_access()
             audit.flush_refusals()

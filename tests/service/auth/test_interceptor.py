@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Mapping
 from typing import Any, cast
 
@@ -11,6 +12,7 @@ from google.protobuf.empty_pb2 import Empty
 from structlog.testing import capture_logs
 
 from kvstore.errors import InvariantViolation, PermissionDenied
+from kvstore.generated.kvstore.v1.admin_pb2 import GetAccessRequest
 from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Access, Role, TokenHash, User, hash_token
@@ -378,3 +380,37 @@ async def test_the_scheme_of_a_token_may_be_in_lower_case(door: AuthHarness) -> 
     )
     assert caller_context is not None
     assert caller_context.caller.user == "alice"
+
+
+async def test_repeated_reads_of_unchanged_users_are_logged_once_for_each_connection(
+    door: AuthHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = "/kvstore.v1.Admin/GetAccess"
+    handler = Handler(lambda _request, _call: asyncio.sleep(0), bytes, bytes)
+    serve = door.interceptor.wrap_methods({path: handler})[path].serve
+
+    async def is_logged(call: Call, *, with_token_hashes: bool) -> bool:
+        with capture_logs() as logs:
+            monkeypatch.setattr(audit, "_log", audit.new_logger())
+            await serve(GetAccessRequest(with_token_hashes=with_token_hashes), call)
+        return any(each["event"] == "admin call" for each in logs)
+
+    door.meta.give("alice", "admin")
+    call = with_her_token()
+    assert await is_logged(call, with_token_hashes=False)
+    assert await is_logged(call, with_token_hashes=True)
+    assert not await is_logged(call, with_token_hashes=True)
+    assert await is_logged(with_her_token(), with_token_hashes=True)
+    door.meta.give("alice", "admin", "app")
+    assert await is_logged(call, with_token_hashes=True)
+
+
+async def test_the_certificate_of_a_connection_is_watched_until_its_user_is_removed(
+    door: AuthHarness,
+) -> None:
+    expires_s = time.time() + 1e6
+    await door(GET, Call(Caller("a", user="alice", certificate_expires_s=expires_s)))
+    assert door.interceptor.certificates.expiries() == {"user alice": expires_s}
+    door.meta.give("carol", "app")
+    door.interceptor.tick()
+    assert door.interceptor.certificates.expiries() == {}

@@ -1,0 +1,70 @@
+"""Warns before the certificates of a gateway, a mirror or a continuous backup expire."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager
+
+from kvstore.security.expiry import CHECK_INTERVAL_S, METRIC, CertificateExpiry, ExpiryNotices
+from kvstore.security.tls import Tls, TlsCredentials
+from kvstore.system.exposition import Labels, MetricKind, metric_lines
+
+
+class _LoadedFiles:
+    """The expiries of the last usable version of some TLS files, which is the one in use."""
+
+    def __init__(self, files: Tls) -> None:
+        self._files = files
+        self._expiries: list[CertificateExpiry] = []
+        self._credentials = TlsCredentials(files, check=self._read_expiries)
+
+    def _read_expiries(self, *_contexts: object) -> None:
+        from kvstore.security.chain import expiries_of  # noqa: PLC0415 - slow to load
+
+        self._expiries = expiries_of(self._files)
+
+    def expiries(self) -> list[CertificateExpiry]:
+        self._credentials.refresh()
+        return self._expiries
+
+
+class ServiceCertificates:
+    """The certificates that a service presents and trusts."""
+
+    def __init__(self, files: Mapping[str, Tls | None], warn: Callable[[str], object]) -> None:
+        """Watches `files`, whose keys become labels of the metric. Raises ConfigurationError."""
+        self._loaded = {label: _LoadedFiles(tls) for label, tls in files.items() if tls}
+        self._warn = warn
+        self._notices = ExpiryNotices()
+
+    def check(self) -> None:
+        """Warns of the certificates that have passed a threshold since the last check."""
+        in_use = [expiry for files in self._loaded.values() for expiry in files.expiries()]
+        for expiry in self._notices.due(in_use):
+            self._warn(expiry.message())
+
+    def lines(self) -> Iterator[str]:
+        """Yields the metric in the Prometheus text format; nothing without TLS."""
+        samples: dict[Labels, float] = {}
+        for label, files in self._loaded.items():
+            for expiry in sorted(files.expiries(), key=lambda each: -each.at_s):
+                samples[(f"{label} ca" if expiry.ca else label,)] = expiry.at_s
+        if samples:
+            text = "When a certificate in use expires."
+            yield from metric_lines(METRIC, MetricKind.GAUGE, text, ("certificate",), samples)
+
+    @asynccontextmanager
+    async def watching(self) -> AsyncIterator[None]:
+        """Checks the certificates at once, and regularly while the block runs."""
+        self.check()
+        task = asyncio.create_task(self._check_regularly())
+        try:
+            yield
+        finally:
+            task.cancel()
+
+    async def _check_regularly(self) -> None:
+        while self._loaded:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            self.check()

@@ -1,0 +1,60 @@
+"""Gateways, mirrors and backups warn of the certificates that they use."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from kvstore.cli.service_certificates import ServiceCertificates
+from kvstore.security.expiry import DAY_S
+from kvstore.security.tls import Tls
+from tests.support.certs import Certs
+
+
+def days_left(watched: ServiceCertificates) -> dict[str, int]:
+    samples = [line.split('"') for line in watched.lines() if not line.startswith("#")]
+    return {label: round((float(rest[1:]) - time.time()) / DAY_S) for _, label, rest in samples}
+
+
+def test_a_service_without_tls_has_no_metric() -> None:
+    assert list(ServiceCertificates({"client": None}, print).lines()) == []
+
+
+def test_the_metric_has_each_certificate_and_ca(certs: Certs) -> None:
+    node = certs.files("n1")
+    listen = Tls(certs.folder / "n1.pem", node.cert, node.key)
+    files = {"client": certs.files("ada"), "target": certs.files(), "listen": listen}
+    expected = {"client": 90, "client ca": 3650, "target ca": 3650, "listen": 90}
+    assert days_left(ServiceCertificates(files, print)) == expected
+
+
+def test_the_warning_lasts_until_usable_files_replace_the_certificate(certs: Certs) -> None:
+    certs.make(users=["ada"], days=20)
+    warnings: list[str] = []
+    watched = ServiceCertificates({"client": certs.files("ada")}, warnings.append)
+    watched.check()
+    watched.check()
+    assert len(warnings) == 1
+    assert f"{certs.folder / 'ada.pem'} expires in 19 days" in warnings[0]
+
+    old_key = certs.read("ada.key")
+    certs.make(users=["ada"], days=365)
+    new_key = certs.read("ada.key")
+    (certs.folder / "ada.key").write_bytes(old_key)
+    assert days_left(watched)["client"] == 20
+    (certs.folder / "ada.key").unlink()
+    (certs.folder / "ada.key").write_bytes(new_key)
+    assert days_left(watched)["client"] == 365
+
+
+def test_a_service_that_has_only_a_ca_warns_of_it(
+    certs: Certs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    warnings: list[str] = []
+    watched = ServiceCertificates({"client": certs.files()}, warnings.append)
+    later_s = time.time() + 3630 * DAY_S
+    monkeypatch.setattr(time, "time", lambda: later_s)
+    watched.check()
+    assert len(warnings) == 1
+    assert warnings[0].startswith("the CA certificate 'CN=kvstore CA' in")
