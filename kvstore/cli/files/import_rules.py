@@ -12,9 +12,10 @@ counts from the moment of the import. Without --key and --value, the key and the
 
 An import stores text as it is, and any other JSON value as JSON. No number is rounded, and only the
 spelling of a short number may change, as from 1.50 to 1.5. NaN becomes null, and Infinity the text
-infinity. Cells of CSV and TSV are text, so 007 stays as it is. Spaces around a cell are stored
-too, unless the file is padded. It is padded if the header has such spaces, as in 'key, value', or a
-quoted cell has them within 100 lines of the first cell that does.
+infinity. Cells of CSV and TSV are text, so 007 stays as it is. Without --strip-spaces or
+--keep-spaces, the spaces around cells of CSV are removed if the header has such spaces, as in 'key,
+value', or a quoted cell has them within 100 lines of the first cell that does. Otherwise they are
+stored, except around later quoted cells. TSV keeps its spaces.
 
 Without options, the command infers the format from the name and content of FILE, detects UTF-16 and
 UTF-32, and detects a comma, a semicolon, a tab or | as the delimiter. It skips blank lines and

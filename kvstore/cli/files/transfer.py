@@ -69,6 +69,13 @@ def add_import(parser: Parser) -> None:
         ("--quotes", True, "Double quotes enclose cells, even lines of TSV that look like rows."),
     ):
         parser.add_argument(flag, dest="quotes", action="store_const", const=quotes, help=text)
+    for flag, strips, text in (
+        ("--strip-spaces", True, "Remove the spaces around cells, but not within quotes."),
+        ("--keep-spaces", False, "Spaces around cells are data. [default: guess, and say so]"),
+    ):
+        parser.add_argument(
+            flag, dest="strips_spaces", action="store_const", const=strips, help=text
+        )
     parser.switch("--spreadsheet", "Remove the apostrophes that export --spreadsheet added.")
     parser.switch("--dry-run", "Print the rows as JSON Lines, and put nothing.")
     parser.switch("--allow-empty", "Do not warn if FILE is empty.")
@@ -128,7 +135,7 @@ def add_export(parser: Parser) -> None:
     parser.prefix_option()
     parser.switch("--snapshot", "Fail rather than show keys at different moments.")
     parser.extra_argument_hint = "--prefix {}"
-    parser.set_defaults(run=_export, quotes=None)
+    parser.set_defaults(run=_export, quotes=None, strips_spaces=None)
 
 
 def _path_or_url(text: str) -> Path | str:
@@ -164,6 +171,7 @@ def _layout(args: Namespace) -> FileLayout:
         header=args.header,
         quotes=args.quotes,
         spreadsheet=args.spreadsheet,
+        strips_spaces=args.strips_spaces,
     )
 
 
@@ -186,7 +194,7 @@ def _import_redis(options: Options, args: Namespace) -> int:
     for name in _FILE_OPTIONS:
         if getattr(args, name.replace("-", "_")):
             raise ConfigurationError(f"--{name} is for files; Redis takes {_REDIS_OPTIONS}")
-    if args.quotes is not None or not args.header:
+    if args.quotes is not None or args.strips_spaces is not None or not args.header:
         raise ConfigurationError(f"options of CSV are for files; Redis takes {_REDIS_OPTIONS}")
     if args.verify and args.overwrite:
         raise ConfigurationError("--verify writes nothing; give either it or --overwrite")

@@ -130,7 +130,9 @@ def _cells(
             sample = sample_from(first, lines)
         delimiter = _detect_delimiter(sample, before + 1, layout, warn)
     quotes = layout.quotes is not False
-    source = UnpaddedLines(chain(sample, lines), delimiter, warn, quotes=quotes)
+    source = UnpaddedLines(
+        chain(sample, lines), delimiter, warn, quotes=quotes, strips_spaces=layout.strips_spaces
+    )
     source.is_at_header = layout.header
     reader = _RowReader(source, before, delimiter, quotes=quotes)
     # Many programs write TSV without quoting. An export, recognized by its TTL column, does quote.

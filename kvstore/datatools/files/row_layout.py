@@ -85,6 +85,8 @@ class FileLayout:
     spreadsheet: bool = False
     """Cells that look like formulas have an apostrophe in front."""
     dump: DumpFormat | None = None
+    strips_spaces: bool | None = None
+    """Whether the spaces around cells are removed. None means that an import guesses."""
 
     def __post_init__(self) -> None:
         if self.delimiter is not None and len(self.delimiter) != 1:
@@ -94,6 +96,8 @@ class FileLayout:
                 f"the delimiter cannot be {self.delimiter!r}: double quotes enclose cells, and line"
                 " breaks end rows; choose another character, such as ';'"
             )
+        if self.delimiter == " " and self.strips_spaces:
+            raise ConfigurationError("--strip-spaces would remove the delimiter, which is a space")
         try:
             "a".encode(self.encoding or "utf-8")
         except (LookupError, ValueError):
@@ -103,9 +107,9 @@ class FileLayout:
 
     def check(self, kind: FileFormat) -> None:
         """Raises ConfigurationError for an option that does not fit a file of `kind`."""
-        text_options = (self.encoding, self.delimiter, self.quotes)
+        text_options = (self.encoding, self.delimiter, self.quotes, self.strips_spaces)
         if kind is FileFormat.PARQUET and (
-            text_options != (None, None, None) or self.spreadsheet or not self.header
+            set(text_options) != {None} or self.spreadsheet or not self.header
         ):
             raise ConfigurationError("Parquet is not text: give only --key, --value and --format")
         if kind.is_json and (self.delimiter is not None or not self.header):
@@ -116,6 +120,9 @@ class FileLayout:
             option = (
                 "--spreadsheet" if self.spreadsheet else f"--{'' if self.quotes else 'no-'}quotes"
             )
+            raise ConfigurationError(f"{option} is for CSV and TSV, not for JSON")
+        if kind.is_json and self.strips_spaces is not None:
+            option = "--strip-spaces" if self.strips_spaces else "--keep-spaces"
             raise ConfigurationError(f"{option} is for CSV and TSV, not for JSON")
 
 

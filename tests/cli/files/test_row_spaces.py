@@ -2,6 +2,7 @@
 
 import csv
 import io
+import json
 import random
 import re
 from itertools import islice, permutations
@@ -97,7 +98,7 @@ def test_ditto_marks_in_tsv_are_refused_whatever_the_earlier_cells_hold(tmp_path
 )
 def test_padding_is_ignored_if_the_header_or_a_quoted_cell_has_it(tmp_path, capsys, text):
     assert read(tmp_path / "a.csv", text) == {"a": "1", "b": "2"}
-    assert capsys.readouterr().err == ""
+    assert capsys.readouterr().err.count("spaces around cells are removed") == 1
 
 
 def test_stored_spaces_before_text_cause_a_warning(tmp_path, capsys):
@@ -128,9 +129,29 @@ def test_the_order_of_the_rows_does_not_change_their_cells(tmp_path):
         assert found == {row[0]: value for row, value in rows.items()}
 
 
-def test_a_quoted_cell_beyond_the_sample_does_not_change_the_rule(tmp_path):
-    text = "".join(f"{number}, x\n" for number in range(200)) + 'a, "b"\nc, x\n'
-    assert set(read(tmp_path / "a.csv", text, header=False).values()) == {" x", ' "b"'}
+@pytest.mark.parametrize(
+    ("cell", "value"),
+    [
+        (' "Smith, Ada" ', "Smith, Ada"),
+        (' "a 12"" pipe"', 'a 12" pipe'),
+        (' "Blue" songs', ' "Blue" songs'),
+        (' "', ' "'),
+    ],
+)
+def test_beyond_the_sample_only_a_whole_quoted_cell_loses_its_padding(tmp_path, cell, value):
+    text = "".join(f"{number}, x\n" for number in range(200)) + f"a,{cell}\nb,{cell}\nc, x\n"
+    found = read(tmp_path / "a.csv", text, header=False)
+    assert (found["0"], found["a"], found["b"], found["c"]) == (" x", value, value, " x")
+
+
+@pytest.mark.parametrize(
+    "text", ["key, value\na, 1 \n", "key,value\na, 1 \n", "key\tvalue\na\t 1 "]
+)
+@pytest.mark.parametrize(("flag", "value"), [("--strip-spaces", "1"), ("--keep-spaces", " 1 ")])
+def test_a_flag_replaces_the_guess_and_its_message(command, tmp_path, text, flag, value):
+    (path := tmp_path / "a.csv").write_text(text)
+    finished = command("import", str(path), "--dry-run", flag)
+    assert (json.loads(finished.out)["value"], finished.err) == (value, "")
 
 
 def test_only_the_columns_that_an_import_uses_need_names_of_their_own(tmp_path):
