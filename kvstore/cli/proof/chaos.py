@@ -28,7 +28,8 @@ def add_chaos(parser: Parser) -> None:
     that spares a majority, the cluster must also serve every key within 5 s.
 
     With --endpoints it uses a running cluster instead. It injects no faults there unless you add
-    --i-own-this-cluster. KVSTORE_ENDPOINTS is ignored here.
+    --i-own-this-cluster. It touches only its own keys under chaos/, and so takes no backups and no
+    snapshots. KVSTORE_ENDPOINTS is ignored here.
 
     docs/operate/chaos.md lists the faults and the workloads.
 
@@ -40,7 +41,7 @@ def add_chaos(parser: Parser) -> None:
     examples:
       kvstore chaos
       kvstore chaos --seed 7 --duration 5m --faults leader-kill,partition --workload register
-      sudo kvstore chaos --network namespaces --faults loss,thin --duration 5m
+      sudo "$(which kvstore)" chaos --network namespaces --faults loss,thin --duration 5m
       kvstore chaos --endpoints 10.0.0.1:7001 --faults none
 
     Starting, reading back and judging take time beyond --duration. The command refuses a fault in

@@ -21,6 +21,7 @@ from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads import WORKLOADS, Workload
 from kvstore.proof.workloads.coordination import CoordinationWorkload
 from kvstore.proof.workloads.lifetime import FollowedTtlWorkload
+from kvstore.proof.workloads.mixed.workload import WHOLE_CLUSTER_FEATURES, MixedWorkload
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.security.tls import Tls
 
@@ -41,6 +42,8 @@ def create_workload(name: str, prefix: bytes, clients: int) -> Workload:
     if name == CoordinationWorkload.name and clients < _BLOCKING + 4:
         # Clients 2 and 6 run the elections, but client 2 may be a blocking one, which cannot.
         return CoordinationWorkload(prefix, first_client=1)
+    if name == MixedWorkload.name and prefix:  # only a run in a shared cluster has a prefix
+        return MixedWorkload(prefix, skipped_features=WHOLE_CLUSTER_FEATURES)
     return WORKLOADS[name](prefix)
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from functools import partial
 from importlib.metadata import version
 
 import pytest
@@ -9,9 +10,11 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.local import LocalCluster
 from kvstore.proof.chaos import watcher
+from kvstore.proof.judge.call import Feature
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads import Workload, coordination, lifetime
 from kvstore.proof.workloads.counter import CounterWorkload
+from kvstore.proof.workloads.mixed import workload as mixed
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -120,3 +123,19 @@ def test_the_verdict_names_the_check_of_ttls(chaos, monkeypatch):
     (result,) = [each for each in verdict["promises"] if each["promise"] == "no key expires early"]
     assert (code, result["verdict"]) == (0, "fine")
     assert result["operations"] >= result["objects"] > 0
+
+
+def test_a_run_in_a_users_cluster_takes_no_backup_and_no_snapshot(chaos, monkeypatch):
+    """Backups read the user's keys too, and snapshots pause the user's writes."""
+    used = set()
+
+    async def note(feature, _actor):
+        used.add(feature)
+
+    for feature in mixed.FEATURE_ACTIONS:
+        monkeypatch.setitem(mixed.FEATURE_ACTIONS, feature, partial(note, feature))
+    monkeypatch.setattr(mixed, "_PHASE_FEATURES", (len(Feature),))
+    monkeypatch.setattr(mixed, "_ACTORS", (50,))
+    chaos("--workload", "mixed", "--duration", "2")
+    assert used
+    assert not used & {Feature.BACKUP, Feature.CLUSTER_BACKUP, Feature.SNAPSHOT}
