@@ -75,6 +75,8 @@ def write_json(record: Mapping[str, object]) -> None:
 
 def write_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
     """Prints a table on standard output. Cells may be bytes; control characters are escaped."""
+    from shutil import get_terminal_size  # noqa: PLC0415
+
     from rich.box import SIMPLE_HEAD  # noqa: PLC0415 - only tables need it
     from rich.console import Console  # noqa: PLC0415
     from rich.table import Table  # noqa: PLC0415
@@ -85,8 +87,9 @@ def write_table(columns: Sequence[str], rows: Iterable[Sequence[object]], title:
     for row in rows:
         table.add_row(*map(_as_cell, row))
     # Cells hold user data, which must not be read as markup. A file has no width limit.
-    width = None if sys.stdout.isatty() else 200
-    console = Console(width=width, markup=False, highlight=False, emoji=False)
+    # With TERM=dumb, rich assumes 80 columns unless it gets both the width and the height.
+    width, height = get_terminal_size() if sys.stdout.isatty() else (200, 25)
+    console = Console(width=width, height=height, markup=False, highlight=False, emoji=False)
     if title:
         console.print(_as_cell(title))
     console.print(table)
@@ -103,16 +106,20 @@ def _as_cell(value: object) -> str:
 
 
 @contextmanager
-def reporting_applied_write() -> Iterator[None]:
-    """Encloses the code that prints the result of a successful write, and flushes the output.
+def reporting_applied_write(*, is_success: bool = True) -> Iterator[None]:
+    """Encloses the code that prints the result of a write, and flushes the output.
 
     If printing fails, even on a closed pipe, the OutputLost error says that the write was applied.
+    Without `is_success`, the failure is only reported, so that the command keeps its own exit code.
     """
     try:
         yield
         sys.stdout.flush()
     except OutputLost as lost:
-        raise OutputLost(lost.cause, is_applied=True) from lost
+        if is_success:
+            raise OutputLost(lost.cause, is_applied=True) from lost
+        discard_output()
+        print_message(f"standard output could not be written: {lost}")
 
 
 def print_message(text: str) -> None:
@@ -167,10 +174,13 @@ def prepare_streams() -> None:
 
 def discard_output() -> None:
     """Drops unwritten output, which the interpreter would try to write again at exit."""
-    null = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(null, sys.stdout.fileno())
-    os.close(null)
+    output = sys.stdout.fileno()
+    saved, null = os.dup(output), os.open(os.devnull, os.O_WRONLY)
+    os.dup2(null, output)
     sys.stdout.flush()
+    os.dup2(saved, output)  # so that later output, as in a shell, is not lost silently
+    os.close(saved)
+    os.close(null)
 
 
 def flush_or_discard() -> None:

@@ -88,3 +88,8 @@ def test_endpoints_may_be_a_list(file: Path) -> None:
 def test_a_value_of_another_type_is_refused(file: Path, command: Command, line: str) -> None:
     file.write_text(line)
     assert "must be text in double quotes" in error_line(command("count"))
+
+
+def test_a_key_can_be_given_for_a_certificate_from_a_weaker_source() -> None:
+    weaker = Options(tls_cert="a.pem", tls_key="old.key")
+    assert Options(tls_key="a.key").with_defaults(weaker).cert_and_key == ("a.pem", "a.key")

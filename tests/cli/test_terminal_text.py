@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 
 import pytest
@@ -69,3 +70,14 @@ def test_a_message_never_shows_a_login_token(capsys: Capture) -> None:
     token = new_token()
     print_message(f"there is no file {token}")
     assert token[-20:] not in capsys.readouterr().err
+
+
+def test_a_table_uses_the_whole_width_of_a_dumb_terminal(
+    terminal: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TERM", "dumb")
+    monkeypatch.delenv("COLUMNS", raising=False)
+    monkeypatch.delenv("LINES", raising=False)
+    monkeypatch.setattr(os, "get_terminal_size", lambda *_file: os.terminal_size((160, 50)))
+    write_table(["key"], [["k" * 120]])
+    assert "k" * 120 in terminal.readouterr().out

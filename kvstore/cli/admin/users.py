@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from argparse import Action, Namespace
 from dataclasses import replace
 from typing import TYPE_CHECKING
@@ -15,7 +16,7 @@ from kvstore.console.printing import (
     write_json,
     write_line,
 )
-from kvstore.errors import InvalidArgument, KVStoreError
+from kvstore.errors import ConfigurationError, InvalidArgument, KVStoreError, Outcome
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from kvstore.client.admin.access import UserManager
 
 _COLUMNS = ("user", "roles", "tokens")
+_KEEP_BOTH = "the new token may be valid: try it before you discard either one"
 
 
 def add_user_add(parser: Parser) -> None:
@@ -111,6 +113,7 @@ def add_token(parser: Parser) -> None:
 
     With --revoke, the exit code is 5 if there is nothing to revoke. If the outcome is unknown, the
     exit code is 4, and the token is printed anyway: keep both tokens until you know which works.
+    If the token cannot be written, the exit code is 2, and the user's tokens stay as they were.
 
     You can revoke your own token. If no admin can log in any more, unset KVSTORE_TOKEN and
     KVSTORE_TOKEN_FILE, and create a token with a node's certificate as --tls-cert and --tls-key.
@@ -128,21 +131,26 @@ def add_token(parser: Parser) -> None:
 
 
 def _token(options: Options, args: Namespace) -> None:
+    if args.revoke is not None and args.revoke_others:
+        raise InvalidArgument("give either --revoke or --revoke-others")
+    if args.revoke is not None:
+        _revoke_token(options, args.user, args.revoke)
+    elif args.revoke_others:
+        _replace_tokens(options, args.user)
+    else:
+        _add_token(options, args.user)
+
+
+def _add_token(options: Options, user: str) -> None:
     from kvstore.client.admin.access import TokenInDoubt  # noqa: PLC0415 - not for --help
 
-    user, others = args.user, args.revoke_others
-    if args.revoke is not None:
-        if others:
-            raise InvalidArgument("give either --revoke or --revoke-others")
-        _revoke_token(options, user, args.revoke)
-        return
     try:
-        token = options.run(lambda client: users_of(client).new_token(user, revoke_others=others))
+        token = options.run(lambda client: users_of(client).new_token(user))
     except TokenInDoubt as doubt:
         token = doubt.token
         if not _is_stored(options, token):
-            _write_token(options, user, token)
-            print_message("the new token may be valid: try it before you discard either one")
+            _deliver_token(options, user, token)
+            print_message(_KEEP_BOTH)
             raise
     except KeyboardInterrupt:
         print_message(
@@ -150,20 +158,55 @@ def _token(options: Options, args: Namespace) -> None:
         )
         raise
     try:
-        with reporting_applied_write():
-            _write_token(options, user, token)
+        _deliver_token(options, user, token)
+    except ConfigurationError:
+        options.run(lambda client: users_of(client).revoke_token(user, token.split("_")[1]))
+        print_message("the new token was revoked")
+        raise
+
+
+def _replace_tokens(options: Options, user: str) -> None:
+    """Prints a new token, and only then makes it the user's only one. In the other order, a full
+    disk would leave the user without any token."""
+    from kvstore.client.admin.access import TokenInDoubt, UserManager  # noqa: PLC0415 - not for --help
+    from kvstore.security.login import new_token  # noqa: PLC0415
+
+    token = new_token()
+
+    async def deliver_and_store(client: AsyncClient) -> None:
+        users = UserManager(client, make_token=lambda: token)
+        found, _roles = await users.list(omit_prefixes=True)
+        if all(each.name != user for each in found):
+            raise InvalidArgument(f"there is no user {user!r}")
+        _deliver_token(options, user, token)
+        try:
+            await users.new_token(user, revoke_others=True)
+        except KVStoreError as problem:
+            if problem.outcome is not Outcome.UNKNOWN:
+                print_message("the printed token is not valid, and no token was revoked")
+            raise
+
+    try:
+        options.run(deliver_and_store)
+    except (TokenInDoubt, KeyboardInterrupt) as problem:
+        if isinstance(problem, KeyboardInterrupt) or not _is_stored(options, token):
+            print_message(_KEEP_BOTH)
+            raise
+
+
+def _deliver_token(options: Options, user: str, token: str) -> None:
+    """Prints `token`, and flushes it. Raises ConfigurationError if it cannot be written."""
+    try:
+        if options.output is Output.JSON:
+            write_json({"user": user, "token": token})
+        else:
+            write_line(token)
+        sys.stdout.flush()
     except OutputLost as lost:
-        token_id = token.split("_")[1]
-        options.run(lambda client: users_of(client).revoke_token(user, token_id))
-        print_message("the token could not be written, and was revoked")
-        raise OutputLost(lost.cause) from lost
-
-
-def _write_token(options: Options, user: str, token: str) -> None:
-    if options.output is Output.JSON:
-        write_json({"user": user, "token": token})
-    else:
-        write_line(token)
+        raise ConfigurationError(
+            f"the new token could not be written to standard output: {lost}; the earlier tokens"
+            " stay valid"
+        ) from lost
 
 
 def _is_stored(options: Options, token: str) -> bool:

@@ -69,7 +69,7 @@ def restore_missing(options: Options, source: Source, args: Namespace) -> int:
         print_message(messages.how_to_reapply(found, source, args))
     elif _is_newest(source, args) and not cluster.recovery_index and not found.is_of_use:
         suggest_earlier_state(source, "the newest state has no key that the cluster lacks")
-    with reporting_applied_write():
+    with reporting_applied_write(is_success=not counts.damaged):
         options.show(asdict(counts), messages.summary(counts, saved, has_reapplied=reapplies))
     return ExitCode.NO if counts.damaged else ExitCode.DONE
 

@@ -157,7 +157,7 @@ def _write(seeds: SeedNodes, key: bytes, change: SingleWrite, *, in_json: bool) 
     result |= {"revision": revision} if change.action == PUT else {"deleted": revision > 0}
     if change.returns_previous:
         result["previous"] = previous and _as_json(key, previous)
-    with reporting_applied_write():
+    with reporting_applied_write(is_success=revision > 0):
         if in_json:
             write_json(result)
         elif previous is not None:

@@ -306,7 +306,7 @@ def _count(options: Options, args: Namespace) -> None:
             ),
             in_json=False,
         )
-    options.show({"count": found}, str(found))
+    options.show({"count": found}, str(found), receipts.as_json())
     warn_if_glob_prefix(args, found)
 
 

@@ -110,7 +110,7 @@ def _txn(options: Options, args: Namespace) -> int:
     )
     done = branches[0] if result.succeeded else branches[1]
     branch = "then" if result.succeeded else "else"
-    with reporting_applied_write():
+    with reporting_applied_write(is_success=result.succeeded):
         _print_results(options, branch, list(zip(done, result.results, strict=True)), receipts)
     return ExitCode.DONE if result.succeeded else ExitCode.NO
 

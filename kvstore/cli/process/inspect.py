@@ -47,8 +47,8 @@ def add_inspect(parser: Parser) -> None:
 
     Damage is named by file and byte offset. A segment of the log is whole, torn, damaged,
     unreadable, missing or released. A torn end is a last write that was never acknowledged, and the
-    next start removes it. The exit code is 2 if DIR is not a data directory, has a newer format, or
-    is in use.
+    next start removes it. The exit code is 2 if DIR is not a data directory, has a newer format, is
+    in use, or lacks the group of --entries.
 
     --entries prints the index, term, kind, size and effect of each entry, separated by tabs. It
     shortens long keys and commands, and leaves out entries that a later leader has overwritten.
@@ -82,8 +82,10 @@ def _inspect(options: Options, args: Namespace) -> int:
                 f"the log has no entries of group {partition_name(args.entries)}; without"
                 " --entries, this command lists all groups"
             )
-            return ExitCode.NO
-        _print_entries(options.output, node.entries(found.log), args.entries)
+            if found is None and not node.is_damaged:
+                return ExitCode.USAGE
+        else:
+            _print_entries(options.output, node.entries(found.log), args.entries)
     return ExitCode.NO if node.is_damaged else ExitCode.DONE
 
 

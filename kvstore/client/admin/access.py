@@ -217,8 +217,9 @@ class UserManager:
         token_id = token_id and parse_token_id(token_id)
         message = pb.UserToken(user=user, token_id=token_id)
         before = await self._change(pb.ChangeAccessRequest(revoke_token=message))
-        if self._is_strict and token_id and token_id not in _user_in(before, user).token_ids:
-            raise InvalidArgument(f"nothing was revoked: {user} has no token {token_id}")
+        held = _user_in(before, user).token_ids
+        if self._is_strict and not (token_id in held if token_id else held):
+            raise InvalidArgument(f"nothing was revoked: {user} has no token {token_id}".rstrip())
 
     async def set_role(self, role: Role) -> None:
         """Creates a role, or replaces its permissions."""

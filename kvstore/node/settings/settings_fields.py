@@ -96,7 +96,7 @@ class SettingsFields(BaseModel):
     peer_via: dict[str, str] = Field(
         {},
         description="Proxies or tunnels for this node's own connections to other nodes. Clients "
-        "and other nodes do not use them.",
+        "and other nodes do not use them. Only for connections between initial nodes.",
     )
     relay: Literal["on", "off"] = Field(
         "on", description="Whether to relay for clients whose route to another node is blocked."

@@ -71,6 +71,7 @@ def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Co
     revoked = at_cluster("user", "token", "cli-bob", "--revoke", token)
     assert revoked.err == f"kvstore: token {token_id} of cli-bob revoked\n"
     assert token_id.encode() not in at_cluster("user", "list").out
+    assert at_cluster("user", "token", "cli-bob", "--revoke", "all").code == 5
     assert at_cluster("user", "remove", "cli-bob").code == 0
 
 
@@ -115,7 +116,7 @@ def test_a_token_that_could_not_be_printed_is_revoked(
         lost = subprocess.run(
             [*words, "user", "token", "cli-eve"], stdout=full, stderr=subprocess.PIPE, check=False
         )
-    assert lost.returncode == 8
+    assert lost.returncode == 2
     assert b"was revoked" in lost.stderr
     assert "cli-eve roles=- tokens=-" in at_cluster("user", "list").out.decode()
     assert at_cluster("user", "remove", "cli-eve").code == 0

@@ -102,3 +102,9 @@ def test_a_count_has_a_receipt_per_partition(
     assert finished.out == b"0\n"
     counted = [int(receipt["partition"]) for receipt in parse_receipts(finished.err)]
     assert counted == list(range(len(background.cluster.partitions)))
+
+
+@pytest.mark.parametrize("words", ["count", "delete a b"])
+def test_a_single_object_of_json_has_the_receipt(kvstore: Command, words: str) -> None:
+    finished = kvstore(*words.split(), "--receipt", "--output", "json")
+    assert json.loads(finished.out)["receipt"]["token"]

@@ -303,8 +303,8 @@ def test_entries_can_be_printed_as_a_table(inspect: Inspect) -> None:
     assert "membership" in inspect("--entries", "3", "--output", "table")
 
 
-def test_a_group_without_entries_is_exit_code_1(inspect: Inspect) -> None:
-    assert inspect("--entries", "9", code=1) == ""
+def test_a_group_that_does_not_exist_is_wrong_usage_and_no_damage(inspect: Inspect) -> None:
+    assert inspect("--entries", "9", code=2) == ""
     assert "no entries of group 9" in inspect.err
 
 
