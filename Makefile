@@ -56,7 +56,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage chaos-year simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 # Two hash signs describe an everyday target, and three describe one that only help-all lists.
 EVERYDAY := \#\#
@@ -211,6 +211,9 @@ chaos-network: $(READY_DEV) ### Run backups, restores, mirrors and scans over th
 chaos-storage: $(READY_DEV) ### Kill nodes during log rotation and compaction, cut the power, damage files, and check for data loss (100 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_storage_rounds.py tests/chaos/test_damage_rounds.py \
 		tests/chaos/test_damage_to_all.py tests/process tests/proof/chaos tests/power -m chaos -s
+
+chaos-year: $(READY_DEV) ### Run a year of use on real processes whose clocks jump, and fail on whatever grows (20 minutes; needs a C compiler)
+	$(BIN)/python -m pytest tests/year -m chaos -s
 
 # Uses the compiled build if it is up to date. Compiling takes minutes, so this target compiles only
 # for 1,000 seeds or more, where it pays off.

@@ -31,6 +31,8 @@ docs/internals/testing.md explains the methods. This is the list of suites.
   must keep serving, with the same members.
 - Outages (`tests/outages`): real clients through four outages, compared with the manual's table;
   `make chaos` adds 500 seeds with a table of three write sessions.
+- A year of use (`tests/year`): real processes whose clocks jump, and a census of what they hold;
+  `make chaos-year` runs it day by day.
 - Power cuts (`tests/power`): real ext4 and XFS images, as root; `make chaos-storage` makes 320 cuts
   during founding, writes, flushes, starts, joins, Raft snapshots and a continuous backup.
 - History and undo (`tests/datatools/history`): random backups with gaps and damage, against a

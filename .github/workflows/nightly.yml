@@ -33,6 +33,7 @@ jobs:
           - chaos-overload
           - chaos-slow-nodes
           - chaos-storage
+          - chaos-year
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:

@@ -136,10 +136,11 @@ class _DatabaseSweep:
             else:
                 plan.budget = 0
         except _MirrorTarget as found:
-            state_key = found.args[0]
-            _log.info(
-                "a mirror's target is not swept", database=self._database, state_key=state_key
-            )
+            if not plan.has_logged_mirror:
+                state_key, plan.has_logged_mirror = found.args[0], True
+                _log.info(
+                    "a mirror's target is not swept", database=self._database, state_key=state_key
+                )
             return False
         except KVStoreError:
             plan.due_s = 0.0

@@ -38,6 +38,8 @@ class DatabasePlan:
         self.recovery = 0
         """The cluster's recovery index at the last visit."""
         self.is_being_swept = False
+        self.has_logged_mirror = False
+        """Whether the gateway has logged that it leaves the database to a mirror."""
 
     @property
     def has_room_for_ttls(self) -> bool:

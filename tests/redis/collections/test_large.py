@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from kvstore import PermissionDenied, ReadOnly, TransactionConflict, Unavailable
 from kvstore.backup.reader import BackupReader
@@ -367,6 +368,21 @@ def test_the_sweeper_survives_errors_and_deletes_pages_that_other_gateways_left(
         assert task.cancel()
 
     virtual_time.run(scenario())
+
+
+def test_an_idle_gateway_of_a_standby_logs_only_once_that_it_does_not_sweep() -> None:
+    async def scenario() -> None:
+        redis = Commands()
+        await redis("RPUSH l", *ELEMENTS)
+        redis.client.write(b"redis/0/l", None)
+        redis.client.write(STATE_KEY_SUFFIX, b"{}")
+        task = asyncio.create_task(sweeper.sweep_forever(redis.store))
+        await asyncio.sleep(3600)
+        assert task.cancel()
+
+    with capture_logs() as logs:
+        virtual_time.run(scenario())
+    assert [line["event"] for line in logs] == ["a mirror's target is not swept"]
 
 
 # --- sweeping while keys are lost and put back

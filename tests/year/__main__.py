@@ -1,0 +1,28 @@
+"""Runs a year: `python -m tests.year short|full FOLDER [PORT...]`. The folder keeps the logs."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from pathlib import Path
+
+from kvstore.local.plan import HOST, free_ports
+from tests.year import clock
+from tests.year.deployment import PORTS
+from tests.year.run import PLANS
+from tests.year.year import run_year
+
+
+def main() -> None:
+    plan, folder = PLANS[sys.argv[1]], Path(sys.argv[2]).absolute()
+    if not clock.is_prepared():
+        folder.mkdir(parents=True, exist_ok=True)
+        os.execve(sys.executable, sys.orig_argv, clock.prepare_environment(folder))
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stops the children too
+    ports = [*map(int, sys.argv[3:])] or [*free_ports(HOST, PORTS)]
+    asyncio.run(run_year(plan, folder, ports))
+
+
+main()

@@ -1,0 +1,35 @@
+"""What may grow during a run, up to which limit, and where the manual says so."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import NamedTuple
+
+from tests.year.deployment import SEGMENT_BYTES
+
+
+class Cap(NamedTuple):
+    things: str
+    """A pattern for the names in a census."""
+    limit: float
+    page: str
+    words: str
+
+
+CAPS = (
+    Cap("rows FENCES", math.inf, "use/locks.md", "Each name of a lock leaves a record forever"),
+    Cap("bytes log", 5 * SEGMENT_BYTES, "operate/sizing.md", "| the commit log | at one full"),
+    Cap(
+        r"length LogStore._cache|objects .*\.Entry",
+        3000,
+        "reference/settings.md",
+        "cached log entries",
+    ),
+    Cap(r"length RunIndex\..*", 3000, "reference/settings.md", "until a segment is released"),
+)
+
+
+def cap_of(thing: str) -> Cap | None:
+    """Returns the cap of a name in a census, if it has one."""
+    return next((cap for cap in CAPS if re.fullmatch(cap.things, thing)), None)
