@@ -132,23 +132,26 @@ class ServicePort(HttpPort):
         listen: str,
         lines: Callable[[], Iterable[str]],
         outage_reason: Callable[[], Awaitable[str]] | None = None,
+        restart_reason: Callable[[], str] = lambda: "",
     ) -> None:
         """Binds `listen` ("host:port"). Raises ConfigurationError on failure.
 
         `lines` returns the metrics in the Prometheus text format. If `outage_reason` is given, the
         server also has /readyz, which succeeds while that function returns an empty string.
+        /healthz succeeds while `restart_reason` does so.
         """
         if ":" not in listen:
             raise ConfigurationError(f"--metrics-listen takes HOST:PORT, not {listen!r}")
         super().__init__(listen)
         self._lines = lines
         self._outage_reason = outage_reason
+        self._restart_reason = restart_reason
 
     async def page(self, path: str) -> HttpResponse:
         """Returns the response for `path`: the metrics, the result of a health probe, or 404."""
         match path:
             case "/healthz":
-                return probe_response("alive", "")
+                return probe_response("alive", self._restart_reason())
             case "/readyz" if self._outage_reason:
                 return probe_response("ready", await self._outage_reason())
             case "/metrics":

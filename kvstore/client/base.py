@@ -90,6 +90,11 @@ class ClientBase(Generic[V]):
         dispatcher = self._core.dispatcher
         return dispatcher is not None and dispatcher.cluster.is_overloaded
 
+    def _require_own_cluster(self) -> None:
+        """Raises ClusterReplaced if earlier calls have met only another cluster."""
+        if self._core.dispatcher is not None:
+            self._core.dispatcher.cluster.require_own_cluster()
+
     def _assumed_rights(self) -> OwnRights:
         """Returns the rights to assume until the cluster has been asked: all."""
         return OwnRights(prefix=self._prefix)

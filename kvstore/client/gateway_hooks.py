@@ -41,6 +41,11 @@ def is_overloaded(client: AsyncClient[Any]) -> bool:
     return client._is_overloaded()
 
 
+def require_own_cluster(client: AsyncClient[Any]) -> None:
+    """Raises ClusterReplaced if earlier calls of `client` have met only another cluster."""
+    client._require_own_cluster()
+
+
 def switch_off_tickets(client: AsyncClient[Any]) -> None:
     """Leaves it to the gateway to hold back the work of `client` in an overload."""
     client._needs_tickets = False

@@ -295,8 +295,7 @@ def run(
     """
     os.umask(0o077)  # RocksDB keeps creating files, world-readable by default
     configure_logging(settings.log_level, as_json=settings.log_json)
-    for reason in unknown_variables(os.environ, NodeSettings.model_fields):
-        _log.warning("a variable is not known", reason=reason)
+    _log_unknown_variables()
     for reason in overrides:
         _log.warning("a setting in the file is ignored", reason=reason)
     spans = _open_span_exporter(settings, clock)
@@ -313,6 +312,21 @@ def run(
         audit.flush_all_refusals()
         if spans is not None:
             spans.close()
+
+
+def check(settings: NodeSettings) -> None:
+    """Loads the certificates as `run` does, but opens neither the data nor a port.
+
+    Raises ConfigurationError if a node could not start with them.
+    """
+    configure_logging(settings.log_level, as_json=settings.log_json)
+    _log_unknown_variables()
+    _open_certificate_monitor(settings)
+
+
+def _log_unknown_variables() -> None:
+    for reason in unknown_variables(os.environ, NodeSettings.model_fields):
+        _log.warning("a variable is not known", reason=reason)
 
 
 def _open_span_exporter(settings: NodeSettings, clock: Clock) -> OtelSpanExporter | None:

@@ -38,11 +38,11 @@ def add_redis(parser: Parser) -> None:
     workers can record their jobs. It then finishes the running commands, and exits. In an outage,
     stopping can take twice --timeout, plus 2 s.
 
-    /healthz succeeds while the process runs. /readyz succeeds while the cluster answers, and the
-    gateway answers PING on a new connection (QUIT, if PING needs a login). INFO and the metrics
-    count these connections. The gateway stays ready while it reaches only a minority of the nodes,
-    because a load balancer closes the sessions of an unready gateway, and would lose the jobs that
-    wait for an outage to end.
+    /healthz fails only once the cluster has been replaced. /readyz succeeds while the cluster
+    answers, and the gateway answers PING on a new connection (QUIT, if PING needs a login). INFO
+    and the metrics count these connections. The gateway stays ready while it reaches only a
+    minority of the nodes, because a load balancer closes the sessions of an unready gateway, and
+    would lose the jobs that wait for an outage to end.
 
     Do not give the gateway a user's certificate, whether in --tls-cert or in KVSTORE_TLS_CERT.
     Redis clients that send no token would get that user's rights, and the gateway only warns about

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing
 from typing import Final
 
-from kvstore.errors import KVStoreError
+from kvstore.errors import ClusterReplaced, KVStoreError
 from kvstore.redis.server.gateway import RedisGateway
 from kvstore.system.exposition import MetricKind, MetricValue, metric_lines
 from kvstore.system.histogram import Histogram
@@ -43,10 +43,20 @@ class GatewayMonitor:
         self._durations = Histogram()
         gateway.shared.statistics.observe = self._durations.observe
 
+    def restart_reason(self) -> str:
+        """Returns why only a restart can make the gateway serve again; empty if it needs none."""
+        try:
+            self._gateway.shared.users.require_own_cluster()
+        except ClusterReplaced:
+            return "another cluster has replaced the gateway's cluster: restart the gateway"
+        return ""
+
     async def outage_reason(self) -> str:
         """Returns why the gateway is not ready; empty if it is."""
         if not self._gateway.is_listening:
             return "starting"
+        if reason := self.restart_reason():
+            return reason
         try:
             await self._gateway.shared.users.check_cluster_responds()
         except KVStoreError as problem:

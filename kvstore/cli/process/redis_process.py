@@ -36,9 +36,8 @@ async def _serve(process: GatewayProcess) -> None:
         if args.metrics_listen:
             monitor = GatewayMonitor(gateway, process.host, process.port, has_tls=bool(process.tls))
             lines = process.with_certificates(monitor.lines)
-            await stack.enter_async_context(
-                ServicePort(args.metrics_listen, lines, monitor.outage_reason)
-            )
+            probes = monitor.outage_reason, monitor.restart_reason
+            await stack.enter_async_context(ServicePort(args.metrics_listen, lines, *probes))
         is_open = await process.wait_for_cluster(gateway.shared.users.cluster_allows_anonymous)
         if is_open and process.options.tls_cert:
             _log.warning(

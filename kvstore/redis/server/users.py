@@ -153,6 +153,12 @@ class GatewayUsers:
         with suppress(Unauthenticated, PermissionDenied):
             await self._anonymous_client.cluster_map()
 
+    def require_own_cluster(self) -> None:
+        """Raises ClusterReplaced if a client of the gateway has found its cluster replaced."""
+        gateway_hooks.require_own_cluster(self._anonymous_client)
+        for user in self:
+            gateway_hooks.require_own_cluster(user.store.client)
+
     async def log_in_anonymously(self) -> GatewayUser | None:
         """Returns the user for a connection without a token, or None if a token is required.
 
