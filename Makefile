@@ -297,7 +297,7 @@ test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an 
 test-installation: $(READY_DEV) ### Run the README's commands with the wheel, and with an installation from git (2 minutes)
 	$(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos
 
-test-kubernetes: $(READY_DEV) ### Run the Helm chart in Kubernetes while a client writes (15 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
+test-kubernetes: $(READY_DEV) ### Run the Helm chart in Kubernetes while a client writes (25 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
 	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" -a -n "$(RELEASED_IMAGE)" || { echo "name a \
 	context of kubectl, two images of this checkout, and one of commit $(RELEASE): make $@ \
 	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.13.0" >&2; exit 2; }

@@ -1,4 +1,7 @@
-"""Generates the tables in docs/reference/settings.md, or verifies them with --check."""
+"""Generates the tables in docs/reference/settings.md, and the Helm chart's list of the settings.
+
+With --check, only verifies them.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,9 @@ from kvstore.cli.process.serve import SettingOption, setting_options
 from kvstore.node.settings.memory import MemoryPlan, memory_plan
 from kvstore.node.settings.settings import NodeSettings
 
-TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "settings.md"
+_ROOT: Final = Path(__file__).resolve().parent.parent
+TARGET: Final = _ROOT / "docs" / "reference" / "settings.md"
+_CHART_LIST: Final = _ROOT / "deploy" / "helm" / "kvstore" / "settings.txt"
 BEGIN: Final = "<!-- written by tools/generate_settings_page.py -->\n"
 END: Final = "\n<!-- end -->\n"
 _HEADING: Final = "\n## {}\n\n| flag | default | meaning |\n| --- | --- | --- |\n"
@@ -101,11 +106,15 @@ def _row(option: SettingOption) -> str:
 def main() -> None:
     """Writes the tables, or with --check verifies that they are up to date."""
     page = TARGET.read_text()
-    text = page[: page.index(BEGIN)] + BEGIN + render() + page[page.index(END) :]
-    if "--check" not in sys.argv[1:]:
-        TARGET.write_text(text)
-    elif page != text:
-        sys.exit(f"{TARGET.name} is out of date: run `make docs` and commit the result")
+    texts = {
+        TARGET: page[: page.index(BEGIN)] + BEGIN + render() + page[page.index(END) :],
+        _CHART_LIST: "".join(f"{name}\n" for name in NodeSettings.model_fields),
+    }
+    for path, text in texts.items():
+        if "--check" not in sys.argv[1:]:
+            path.write_text(text)
+        elif path.read_text() != text:
+            sys.exit(f"{path.name} is out of date: run `make docs` and commit the result")
 
 
 if __name__ == "__main__":

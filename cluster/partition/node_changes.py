@@ -189,7 +189,7 @@ def _why_too_few_nodes(state: ClusterMap, node: NodeInfo) -> str:
         return ""
     return (
         f"{needed} replicas of each partition need {needed} nodes, and {left} would be left."
-        " Add a node first"
+        " Add a node first, or lower the number with `kvstore configure --replicas`"
     )
 
 

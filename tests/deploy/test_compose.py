@@ -27,6 +27,15 @@ def test_every_service_rotates_its_log_and_has_a_check_that_up_can_wait_for() ->
         assert not service.get("healthcheck", {}).get("disable")
 
 
+def test_each_node_and_the_backup_keep_their_data_in_a_named_volume_of_their_own() -> None:
+    project = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
+    mounts = {name: each.get("volumes") for name, each in project["services"].items()}
+    assert project["volumes"].keys() == mounts.keys() - {"redis", "http"}
+    for name in project["volumes"]:
+        assert mounts[name] == [f"{name}:/var/lib/kvstore/data"]
+    assert "{number}" in project["services"]["more"]["environment"]["KVSTORE_DATA_DIR"]
+
+
 def test_the_manual_explains_every_variable() -> None:
     variables = set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))
     explained = set(re.findall(r"`(\w+)`", (ROOT / "docs/reference/settings.md").read_text()))

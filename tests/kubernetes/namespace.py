@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import os
 import secrets
+import shutil
 import subprocess
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -14,8 +16,10 @@ from typing import Any
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
-CHART = ROOT / "deploy" / "helm" / "kvstore"
+from tests.deploy.chart.rendering import CHART
+from tests.deploy.chart.shell import run_shell
+from tests.kubernetes.writer import Plan
+
 TIMEOUT_S = 300
 WAIT = f"--timeout={TIMEOUT_S}s"
 _USAGE = (
@@ -74,8 +78,9 @@ def _run(command: Sequence[str], stdin: str = "") -> str:
 class Namespace:
     """Runs kubectl and helm in one namespace. The release is called kvstore."""
 
-    def __init__(self, image: str) -> None:
+    def __init__(self, image: str, folder: Path) -> None:
         """`image` is the variable of the make target that names the first image."""
+        self.folder = folder
         self.name = f"kvstore-test-{secrets.token_hex(4)}"
         self._context = required("CONTEXT")
         self._helm = ["helm", f"--kube-context={self._context}", "-n", self.name]
@@ -83,6 +88,13 @@ class Namespace:
 
     def kubectl(self, *arguments: str, stdin: str = "") -> str:
         return _run(["kubectl", f"--context={self._context}", "-n", self.name, *arguments], stdin)
+
+    def shell(self, commands: str) -> str:
+        """Runs commands of the manual in `folder`, with helm and kubectl set to this namespace."""
+        kubectl = f"kubectl --context={self._context} -n {self.name}"
+        programs = f'helm() {{ command {" ".join(self._helm)} "$@"; }}\n'
+        programs += f'kubectl() {{ command {kubectl} "$@"; }}\n'
+        return run_shell(programs + commands, self.folder)
 
     def apply(self, kind: str, name: str, **fields: object) -> None:
         manifest = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, **fields}
@@ -155,14 +167,17 @@ class Namespace:
         endpoints = [each for part in slices["items"] for each in part["endpoints"] or ()]
         return {each["targetRef"]["name"] for each in endpoints if each["conditions"]["ready"]}
 
-    def start_writer(self, variables: Mapping[str, str] = {}, ca_secret: str = "") -> None:
-        """Starts the pod `writer`. It has the CA's certificate of `ca_secret` in /tls."""
-        environment = {"KVSTORE_ENDPOINTS": "kvstore:7001", **variables}
+    def start_writes(self, plan: Plan) -> None:
+        """Starts the pod `writer`. Commands in that pod have the writer's credentials."""
+        environment = {"KVSTORE_ENDPOINTS": "kvstore:7001", "KVSTORE_TOKEN": plan.token}
+        if plan.is_encrypted:
+            environment["KVSTORE_TLS_CA"] = "/tls/ca.crt"
+        program = Path(__file__).with_name("writer.py").read_text()
         container = {
             "name": "writer",
             "image": "{repository}:{tag}".format_map(self._values["image"]),
             "imagePullPolicy": "IfNotPresent",
-            "command": ["python", "-c", Path(__file__).with_name("writer.py").read_text()],
+            "command": ["python", "-c", program, json.dumps(plan)],
             "env": [{"name": name, "value": value} for name, value in environment.items()],
             # Without a request, a busy machine would starve the client beyond its timeouts.
             "resources": {"requests": {"cpu": "250m"}},
@@ -174,15 +189,22 @@ class Namespace:
                 "seccompProfile": {"type": "RuntimeDefault"},
             },
         }
-        ca = {"secretName": ca_secret, "items": [{"key": "ca.crt", "path": "ca.crt"}]}
+        ca = {
+            "secretName": "kvstore-tls",
+            "optional": True,
+            "items": [{"key": "ca.crt", "path": "ca.crt"}],
+        }
         spec = {
             "containers": [container],
-            "volumes": [{"name": "tls", **({"secret": ca} if ca_secret else {"emptyDir": {}})}],
+            "volumes": [{"name": "tls", "secret": ca}],
             "restartPolicy": "Never",
             "terminationGracePeriodSeconds": 1,
         }
         self.apply("Pod", "writer", spec=spec)
         self.kubectl("wait", "--for=condition=Ready", "pod/writer", WAIT)
+
+    def stop_writes(self) -> None:
+        self.kubectl("delete", "pod", "writer")
 
     def writes(self) -> list[str]:
         """Returns the writer's log: one line for each write."""
@@ -196,7 +218,7 @@ class Namespace:
         failures = [line for line in writes if not line.startswith("acknowledged ")]
         assert not failures, failures
         stored = set(self.kvstore("scan", "--prefix", "test/", pod="writer").splitlines())
-        expected = {f"test/{number}\t{number}" for number in range(len(writes) + 1)}
+        expected = {f"{line.split()[1]}\tvalue" for line in writes}
         assert expected <= stored, f"lost: {expected - stored}"
         print(f"{len(writes)} writes so far, none failed or lost")
 
@@ -209,7 +231,7 @@ def is_ready(pod: Mapping[str, Any]) -> bool:
 @contextmanager
 def temporary_namespace(image: str = "IMAGE") -> Iterator[Namespace]:
     """Creates a namespace that admits only restricted pods, and deletes it with all its content."""
-    namespace = Namespace(image)
+    namespace = Namespace(image, Path(tempfile.mkdtemp()))
     namespace.kubectl("create", "namespace", namespace.name)
     try:
         restricted = "pod-security.kubernetes.io/enforce=restricted"
@@ -217,4 +239,5 @@ def temporary_namespace(image: str = "IMAGE") -> Iterator[Namespace]:
         namespace.kubectl("wait", "--for=create", "serviceaccount/default", WAIT)
         yield namespace
     finally:
+        shutil.rmtree(namespace.folder)
         namespace.kubectl("delete", "namespace", namespace.name, WAIT)

@@ -21,6 +21,7 @@ from tests.kubernetes.namespace import (
     temporary_namespace,
     until,
 )
+from tests.kubernetes.writer import Plan
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
 
@@ -45,7 +46,7 @@ with Client("kvstore:7001", timeout_s=10) as client, ThreadPoolExecutor(100) as 
 def installation() -> Iterator[tuple[Namespace, float]]:
     """The namespace, and the time from `helm install` to the first acknowledged writes."""
     with temporary_namespace() as namespace:
-        namespace.start_writer()
+        namespace.start_writes(Plan(awaits_installation=True))
         started_s = time.monotonic()
         namespace.helm("install")
         until(namespace.writes, "the first write is acknowledged")
@@ -199,7 +200,7 @@ def test_the_service_serves_the_keys_that_work_while_two_of_five_nodes_are_down(
     survivors = {"kvstore-0", "kvstore-1", "kvstore-2"}
     scale(release, 5)
     release.check_writes()
-    release.kubectl("delete", "pod", "writer")
+    release.stop_writes()
 
     release.kubectl("scale", "statefulset", "kvstore", "--replicas=3")
     until(lambda: release.pods().keys() == survivors, "two pods are gone")

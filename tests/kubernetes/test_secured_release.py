@@ -10,6 +10,7 @@ import pytest
 
 from kvstore.security import certificates
 from tests.kubernetes.namespace import WAIT, Namespace, temporary_namespace, until
+from tests.kubernetes.writer import Plan
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
 
@@ -44,8 +45,7 @@ def release(certs: Path) -> Iterator[Namespace]:
         namespace.helm("install", partitions=4, tls={"secretName": "kvstore-tls"}, auth=AUTH)
         namespace.wait_for_rollout()
         token = namespace.kvstore("user", "token", "shop").strip()
-        variables = {"KVSTORE_TLS_CA": "/tls/ca.crt", "KVSTORE_TOKEN": token}
-        namespace.start_writer(variables, ca_secret="kvstore-tls")
+        namespace.start_writes(Plan(is_encrypted=True, token=token))
         for user in ("backup", "operator"):
             token = namespace.kvstore("user", "token", user).strip()
             namespace.apply("Secret", f"{user}-token", stringData={"token": token})
@@ -54,7 +54,7 @@ def release(certs: Path) -> Iterator[Namespace]:
 
 def test_only_a_caller_with_a_token_and_a_role_is_served(release: Namespace) -> None:
     release.check_writes()
-    get = ("kvstore", "get", "test/0")
+    get = ("kvstore", "get", "test/key")
     with pytest.raises(RuntimeError, match="present a token"):
         release.kubectl("exec", "writer", "--", "env", "-u", "KVSTORE_TOKEN", *get)
     with pytest.raises(RuntimeError, match="no write permission for this key"):

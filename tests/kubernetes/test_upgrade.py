@@ -11,14 +11,9 @@ from pathlib import Path
 import pytest
 
 from kvstore.cluster.levels import LEVEL
-from tests.kubernetes.namespace import (
-    CHART,
-    ROOT,
-    image_values,
-    required,
-    temporary_namespace,
-    until,
-)
+from tests.deploy.chart.rendering import CHART, ROOT
+from tests.kubernetes.namespace import image_values, required, temporary_namespace, until
+from tests.kubernetes.writer import Plan
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
 
@@ -46,7 +41,7 @@ def test_an_upgrade_under_load_loses_no_write_and_reaches_the_level(released_cha
         def level() -> int:
             return json.loads(release.kvstore("status", "--output=json"))["level"]
 
-        release.start_writer()
+        release.start_writes(Plan(awaits_installation=True))
         release.helm("install", released_chart, **VALUES)
         release.wait_for_rollout()
         release.check_writes()

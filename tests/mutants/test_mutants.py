@@ -41,7 +41,8 @@ def test_a_mutant_applies_to_the_sources_and_changes_the_code(
     mutant: Mutant, sources: dict
 ) -> None:
     path, text = mutate(mutant, sources)
-    parse = yaml.safe_load if path.suffix == ".yml" else lambda code: ast.dump(ast.parse(code))
+    parsers = {".yml": yaml.safe_load, ".py": lambda code: ast.dump(ast.parse(code))}
+    parse = parsers.get(path.suffix, str.split)  # the others are Helm's templates
     assert parse(text) != parse(sources[path])
     assert all((ROOT / tests).exists() for tests in mutant.tests)
 

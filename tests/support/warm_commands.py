@@ -48,12 +48,12 @@ class _ForkServer:
 _fork_server = cache(_ForkServer)
 
 
-def start_command(*words: str, stdin=None, stdout=None, stderr=None, text=False):
+def start_command(*words: str, stdin=None, stdout=None, stderr=None, text=False, env=None):
     """Starts `kvstore` with `words`. The other arguments and the result are those of `Popen`."""
     can_fork = _fork_server().state == _inherited_state()
     start = _ForkedCommand if can_fork else subprocess.Popen
     command = [sys.executable, "-P", "-m", "kvstore", *map(str, words)]
-    return start(command, stdin=stdin, stdout=stdout, stderr=stderr, text=text)
+    return start(command, stdin=stdin, stdout=stdout, stderr=stderr, text=text, env=env)
 
 
 class _ForkedCommand(subprocess.Popen):
@@ -67,7 +67,8 @@ class _ForkedCommand(subprocess.Popen):
         self._supervisor, theirs = socket.socketpair()
         with theirs:
             socket.send_fds(_fork_server().requests, [b"?"], [theirs.fileno(), *streams])
-        request = [command[command.index("kvstore") + 1 :], dict(os.environ), os.getcwd()]
+        variables = dict(options[5] or os.environ)
+        request = [command[command.index("kvstore") + 1 :], variables, os.getcwd()]
         self._supervisor.sendall(json.dumps(request).encode() + b"\n")
         self.pid = self._read_number()
         self._close_pipe_fds(*pipes)

@@ -8,8 +8,8 @@
 
 To add a mutant, add a table to a file in `catalogue/`: its name, the bug in one sentence
 (`mistake`), a piece of code (`old`) and its faulty replacement (`new`). `old` must occur exactly
-once in `cluster/`, `kvstore/` and `monitoring/alerts.yml`; quote no more than that requires. A
-mutant names no file or function, so it still applies when its code moves.
+once in `cluster/`, `kvstore/`, the alerts, the chart and the Compose file; quote no more than that
+requires. A mutant names no file or function, so it still applies when its code moves.
 
 If `tests/docs/promises.toml` names a mutant, every test that it names with the mutant must find it.
 """

@@ -14,6 +14,13 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 CATALOGUE: Final = Path(__file__).parent / "catalogue"
+_SOURCES: Final = (
+    "cluster/**/*.py",
+    "kvstore/**/*.py",
+    "monitoring/alerts.yml",
+    "deploy/helm/kvstore/templates/*.*",
+    "docker-compose.yml",
+)
 
 
 class PlantingError(Exception):
@@ -46,10 +53,10 @@ def read_catalogue() -> dict[str, Mutant]:
 
 
 def read_sources(tree: Path = ROOT) -> dict[Path, str]:
-    """Returns the text of the product's modules and alerts by path, without generated modules."""
+    """Returns the text of the product's files by path, without generated modules."""
     return {
         path: path.read_text()
-        for pattern in ("cluster/**/*.py", "kvstore/**/*.py", "monitoring/alerts.yml")
+        for pattern in _SOURCES
         for path in sorted(tree.glob(pattern))
         if "generated" not in path.parts and not path.is_relative_to(tree / "kvstore" / "cluster")
     }

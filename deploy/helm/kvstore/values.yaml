@@ -90,6 +90,9 @@ tls:
   # A Secret with ca.crt, tls.crt and tls.key, which all nodes share. The certificate must name the
   # first pod, as in kvstore://node/kvstore-0. Empty: connections are not encrypted.
   secretName: ""
+  # Whether gateways, backups, the mirror and Jobs use TLS. Set it to false only while you turn TLS
+  # on or off in a running release, as README.md describes.
+  clients: true
 
 auth:
   # Callers need a token or a certificate. Requires tls.secretName. To turn logins off again, also
@@ -151,7 +154,8 @@ backup:
   keep: 7
   # A backup that takes longer fails, so that the next one can start.
   deadlineSeconds: 43200
-  # With auth.enabled: a Secret whose key `token` belongs to a user who may read all keys.
+  # With auth.enabled: a Secret whose key `token` belongs to a user who may read all keys. Only an
+  # admin's backup includes the users and their tokens.
   tokenSecretName: ""
 
 continuousBackup:
@@ -169,10 +173,14 @@ continuousBackup:
   keep: 7d
   podLabels: {}
   podAnnotations: {}
-  # With auth.enabled: a Secret whose key `token` belongs to a user who may read all keys.
+  # As backup.tokenSecretName. The backup waits until this Secret exists.
   tokenSecretName: ""
   resources:
     requests: {cpu: 100m, memory: 256Mi}
+
+# Prepares a release that has lost its volumes for a restore: gateways, backups and the mirror stop,
+# and the users under `auth` are not created.
+restoring: false
 
 # Renders a Job that runs `kvstore restore ARGS` in a claim with backups. Give these values to
 # `helm template --show-only templates/restore.yaml`, not to the release.
@@ -182,6 +190,7 @@ restore:
   # For a backup in s3://, in place of claimName: as continuousBackup.credentialsSecretName.
   credentialsSecretName: ""
   # With auth.enabled: a Secret whose key `token` belongs to an admin with rights to all keys.
+  # --users-only needs none.
   tokenSecretName: ""
 
 mirror:
@@ -200,8 +209,11 @@ mirror:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 
-# For the pods that drain nodes, create users, and make or restore backups.
+# For the pods that check settings, drain nodes, create users, and make or restore backups.
 jobs:
+  # Tries the nodes' new image, settings and certificate before an upgrade stops a pod. Turn it off
+  # if the same upgrade creates a Secret or a service account that the nodes need.
+  checkSettings: true
   podLabels: {}
   podAnnotations: {}
   resources:

@@ -18,8 +18,8 @@
 {{- define "kvstore.hasInstalled" -}}
 {{- $root := first . -}}
 {{- $name := include "kvstore.nameFor" . -}}
-{{- $found := lookup "apps/v1" "StatefulSet" $root.Release.Namespace $name -}}
-{{- $found = $found | default (lookup "v1" "ConfigMap" $root.Release.Namespace (printf "%s-volumes" $name)) -}}
+{{- $found := include "kvstore.lookup" (list $root "apps/v1" "StatefulSet" $name) | fromYaml -}}
+{{- $found = $found | default (include "kvstore.lookup" (list $root "v1" "ConfigMap" (printf "%s-volumes" $name)) | fromYaml) -}}
 {{- if dig "metadata" "labels" "helm.sh/chart" "" $found | regexMatch (printf `^%s-\d+\.` $root.Chart.Name) }}true{{ end -}}
 {{- end }}
 
@@ -64,7 +64,7 @@ keeps its names, because its volumes are found by them. The result is cached in 
 {{/* Whether the pod with a number has a volume. Takes a list: the root context, and the number. */}}
 {{- define "kvstore.hasVolume" -}}
 {{- $claim := printf "data-%s-%d" (include "kvstore.name" (first .)) (int (last .)) -}}
-{{- if lookup "v1" "PersistentVolumeClaim" (first .).Release.Namespace $claim }}true{{ end -}}
+{{- if include "kvstore.lookup" (list (first .) "v1" "PersistentVolumeClaim" $claim) | fromYaml }}true{{ end -}}
 {{- end }}
 
 {{/* Both take a list: the root context, and the name of a component. */}}
@@ -116,14 +116,19 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- end }}
 
+{{/* The Secret with the CA for gateways, backups and Jobs. Empty if they connect without TLS. */}}
+{{- define "kvstore.clientSecret" -}}
+{{- if ne (toString .Values.tls.clients) "false" }}{{ .Values.tls.secretName }}{{ end -}}
+{{- end }}
+
 {{/*
-The next two take a list: the root context, and "node" or "client". A node gets the certificate
-and its key, which also give admin rights. A client gets only the CA's certificate.
+The next two take a list: the root context, and "node", "admin" or "client". A client gets only the
+CA's certificate. The others get the nodes' certificate and its key too, which give admin rights.
 */}}
 {{- define "kvstore.tlsEnv" -}}
-{{- if (first .).Values.tls.secretName -}}
+{{- if ternary (first .).Values.tls.secretName (include "kvstore.clientSecret" (first .)) (eq (last .) "node") -}}
 - {name: KVSTORE_TLS_CA, value: /etc/kvstore/tls/ca.crt}
-{{- if eq (last .) "node" }}
+{{- if ne (last .) "client" }}
 - {name: KVSTORE_TLS_CERT, value: /etc/kvstore/tls/tls.crt}
 - {name: KVSTORE_TLS_KEY, value: /etc/kvstore/tls/tls.key}
 {{- end }}
@@ -139,7 +144,7 @@ and its key, which also give admin rights. A client gets only the CA's certifica
     defaultMode: 288 # 0440
     items:
       - {key: ca.crt, path: ca.crt}
-      {{- if eq (last $) "node" }}
+      {{- if ne (last $) "client" }}
       - {key: tls.crt, path: tls.crt}
       - {key: tls.key, path: tls.key}
       {{- end }}
@@ -159,7 +164,7 @@ hook, suffix (of the Job's name), claimName (mounted as the working directory), 
 (whose keys become variables) and tokenSecretName (used instead of the nodes' certificate, which gives no rights to keys).
 */}}
 {{- define "kvstore.adminJob" -}}
-{{- $tls := list .root (ternary "node" "client" (not .tokenSecretName)) -}}
+{{- $tls := list .root (ternary "admin" "client" (not .tokenSecretName)) -}}
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -12,7 +12,7 @@ metadata:
   labels: {{- include "kvstore.labels" $component | nindent 4 }}
 spec:
   # Two at once would displace each other.
-  replicas: 1
+  replicas: {{ if .root.Values.restoring }}0{{ else }}1{{ end }}
   strategy: {type: Recreate}
   selector:
     matchLabels: {{- include "kvstore.selector" $component | nindent 6 }}
@@ -54,11 +54,11 @@ root context, and values with these keys. Without endpoints, the cluster is this
 {{- define "kvstore.cluster" -}}
 {{- $given := last . | default dict -}}
 endpoints: {{ $given.endpoints | default (include "kvstore.endpoint" (first .)) | quote }}
-tlsSecretName: {{ $given.tlsSecretName | default (ternary (first .).Values.tls.secretName "" (not $given.endpoints)) | default "" | quote }}
+tlsSecretName: {{ $given.tlsSecretName | default (ternary (include "kvstore.clientSecret" (first .)) "" (not $given.endpoints)) | default "" | quote }}
 tokenSecretName: {{ $given.tokenSecretName | default "" | quote }}
 {{- end }}
 
-{{/* The next three take a list: a folder's name, and the result of kvstore.cluster as a dict. */}}
+{{/* The next four take a list: a folder's name, and the result of kvstore.cluster as a dict. */}}
 {{- define "kvstore.clusterArgs" -}}
 {{- $isTarget := eq (first .) "target" -}}
 {{- $dashes := ternary "--to-" "--" $isTarget -}}
@@ -68,6 +68,18 @@ tokenSecretName: {{ $given.tokenSecretName | default "" | quote }}
 {{- end }}
 {{- if (last .).tokenSecretName }}
 - {{ $dashes }}token-file=/etc/kvstore/{{ first . }}/token
+{{- end }}
+{{- end }}
+
+{{/*
+Lines of shell that wait for the token. It can be made only once its user exists, and Helm runs the
+hook that creates users only once all pods run.
+*/}}
+{{- define "kvstore.awaitToken" -}}
+{{- with (last .).tokenSecretName -}}
+trap 'exit 0' TERM
+[ -s /etc/kvstore/{{ first $ }}/token ] || echo "waiting for the key token of the Secret {{ . }}" >&2
+until [ -s /etc/kvstore/{{ first $ }}/token ]; do sleep 1; done
 {{- end }}
 {{- end }}
 
@@ -87,7 +99,7 @@ tokenSecretName: {{ $given.tokenSecretName | default "" | quote }}
       - secret: {name: {{ . | quote }}, items: [{key: ca.crt, path: ca.crt}]}
       {{- end }}
       {{- with (last .).tokenSecretName }}
-      - secret: {name: {{ . | quote }}, items: [{key: token, path: token}]}
+      - secret: {name: {{ . | quote }}, items: [{key: token, path: token}], optional: true}
       {{- end }}
 {{- end }}
 {{- end }}

@@ -7,6 +7,9 @@ metadata:
   labels: {{- include "kvstore.labels" (list . "backup") | nindent 4 }}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
+  {{- if .Values.restoring }}
+  suspend: true
+  {{- end }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:

@@ -2,10 +2,10 @@
 {{- $name := include "kvstore.name" . -}}
 {{- $founders := int .Values.founders -}}
 
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $running := include "kvstore.running" . | fromYaml -}}
 {{- $record := dict -}}
 {{- if and (not $running) (include "kvstore.hasVolume" (list . 0)) -}}
-{{- $record = dig "data" dict (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-volumes" $name)) -}}
+{{- $record = dig "data" dict (include "kvstore.lookup" (list . "v1" "ConfigMap" (printf "%s-volumes" $name)) | fromYaml) -}}
 {{- end -}}
 {{- $before := dig "metadata" "annotations" "kvstore/founders" ($record.founders | default $founders) $running | int -}}
 {{- if ne $before $founders -}}
@@ -19,10 +19,6 @@
 
 {{- if lt (int .Values.replicaCount) $founders -}}
 {{- fail (printf "replicaCount is %d, but the %d founders must stay: use --set replicaCount=%d. For a smaller cluster, install a new release with --set founders=%d, and move the data with `kvstore backup` and `kvstore restore`" (int .Values.replicaCount) $founders $founders (int .Values.replicaCount)) -}}
-{{- end -}}
-
-{{- if and .Values.auth.enabled (not .Values.tls.secretName) -}}
-{{- fail "auth.enabled needs tls.secretName: without TLS, others could read the tokens" -}}
 {{- end -}}
 
 {{- if and .Values.backup.enabled (not .Values.backup.claimName) -}}

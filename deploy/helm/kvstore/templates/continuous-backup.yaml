@@ -1,6 +1,15 @@
 {{- define "kvstore.continuousBackupContainer" -}}
 {{- $destination := .values.url | default (printf "/backups/%s" (.values.directory | default (include "kvstore.name" .root))) -}}
 {{- $cluster := last .source -}}
+{{- with include "kvstore.awaitToken" .source }}
+command:
+  - sh
+  - -c
+  - |
+    {{- nindent 4 . }}
+    exec kvstore "$@"
+  - sh
+{{- end }}
 args:
   - backup
   - --continuous
@@ -37,6 +46,9 @@ volumeMounts:
 
 {{- if eq (not $values.claimName) (not $values.url) -}}
 {{- fail "continuousBackup.enabled needs either continuousBackup.claimName or continuousBackup.url" -}}
+{{- end -}}
+{{- if and $values.url $values.directory -}}
+{{- fail "continuousBackup.directory applies only to a claim: remove it, and change continuousBackup.url instead" -}}
 {{- end -}}
 {{- if and .Values.auth.enabled (not $values.tokenSecretName) -}}
 {{- fail "with auth.enabled, continuousBackup.tokenSecretName must name a Secret whose key `token` belongs to a user who may read all keys" -}}

@@ -9,7 +9,7 @@ metadata:
   name: {{ include "kvstore.name" . }}-{{ $kind }}
   labels: {{- include "kvstore.labels" $component | nindent 4 }}
 spec:
-  replicas: {{ dig "replicaCount" 2 $gateway }}
+  replicas: {{ if .Values.restoring }}0{{ else }}{{ dig "replicaCount" 2 $gateway }}{{ end }}
   selector:
     matchLabels: {{- include "kvstore.selector" $component | nindent 6 }}
   template:
@@ -43,9 +43,8 @@ spec:
             {{- with $gateway.timeout }}
             - --timeout={{ . }}
             {{- end }}
-            {{- if not .Values.auth.enabled }}
+            # The nodes decide. While logins are turned on or off, some of them require none.
             - --allow-anonymous
-            {{- end }}
             {{- if $gateway.tlsSecretName }}
             - --listen-tls-cert=/etc/kvstore/{{ $kind }}-tls/tls.crt
             - --listen-tls-key=/etc/kvstore/{{ $kind }}-tls/tls.key

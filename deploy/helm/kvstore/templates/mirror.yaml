@@ -10,6 +10,9 @@ command:
       echo "the standby was promoted, or another mirror took over; delete this pod to start again" >&2
       exit 6
     fi
+    {{- range list .source .target }}
+    {{- with include "kvstore.awaitToken" . }}{{ nindent 4 . }}{{ end }}
+    {{- end }}
     trap 'kill $!; wait $!; exit $?' TERM
     kvstore "$@" &
     wait $!

@@ -32,7 +32,7 @@ for node in $leaving; do kvstore node remove "$node"; done
 
 {{- $drain := dict "root" . "name" "drain" "script" (include "kvstore.drainScript" .) -}}
 {{- $remove := dict "root" . "name" "remove" "script" (include "kvstore.removeScript" .) -}}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvstore.name" .) -}}
+{{- $running := include "kvstore.running" . | fromYaml -}}
 {{- if lt (int .Values.replicaCount) (int (dig "spec" "replicas" 0 $running)) }}
 {{ include "kvstore.adminJob" (merge (dict "hook" "pre-upgrade") $drain) }}
 ---

@@ -7,6 +7,8 @@ metadata:
   labels: {{- include "kvstore.labels" $node | nindent 4 }}
   annotations:
     kvstore/founders: {{ .Values.founders | quote }}
+    kvstore/copies: {{ min .Values.replicationFactor .Values.replicaCount | quote }}
+    kvstore/auth: {{ (include "kvstore.change" . | fromYaml).after.auth | quote }}
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ $name }}-nodes
@@ -27,38 +29,7 @@ spec:
       containers:
         - name: kvstore
           {{- include "kvstore.container" . | nindent 10 }}
-          args:
-            - serve
-            - --auto-join
-            - --node-id=$(POD_NAME)
-            - --listen=[::]:7001
-            - --advertise=$(POD_NAME).{{ include "kvstore.domain" . }}:7001
-            - --initial-nodes={{ include "kvstore.initialNodes" . }}
-            # This name stands for all pods, so a cluster is founded only if later pods are empty too.
-            - --join={{ include "kvstore.domain" . }}:7001
-            - --data-dir=/var/lib/kvstore/data
-            - --metrics-listen=[::]:7010
-            - --partitions={{ .Values.partitions }}
-            - --replicas={{ min .Values.replicationFactor .Values.founders }}
-            {{- if .Values.auth.enabled }}
-            - --auth=on
-            {{- end }}
-          env:
-            - name: POD_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # Empty, and then ignored, unless Kubernetes copies the machine's zone to its pods.
-            - name: KVSTORE_ZONE
-              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-            {{- include "kvstore.tlsEnv" $node | nindent 12 }}
-            {{- range $setting, $value := .Values.settings }}
-            {{- /* YAML reads a bare on or off as a boolean. */}}
-            {{- if and (kindIs "bool" $value) (has $setting (list "auth" "relay" "tls" "traces")) }}
-            {{- $value = ternary "on" "off" $value }}
-            {{- end }}
-            - name: KVSTORE_{{ $setting | replace "-" "_" | upper }}
-              value: {{ include "kvstore.text" $value | quote }}
-            {{- end }}
-            {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- include "kvstore.nodeCommand" . | nindent 10 }}
           ports:
             - {name: grpc, containerPort: 7001}
             - {name: metrics, containerPort: 7010}

@@ -13,6 +13,13 @@ kvstore user grant {{ include "kvstore.shellWord" $name }} {{ include "kvstore.s
 {{- end }}
 {{- end }}
 
-{{- if or .Values.auth.roles .Values.auth.users }}
-{{ include "kvstore.adminJob" (dict "root" . "name" "users" "hook" "post-install,post-upgrade" "script" (include "kvstore.usersScript" .)) }}
+{{- /* A restore skips the users that exist, so it must come first. */}}
+{{- if and (or .Values.auth.roles .Values.auth.users) (not .Values.restoring) }}
+{{- $change := include "kvstore.change" . | fromYaml }}
+{{- $hook := "post-install,post-upgrade" }}
+{{- /* The users must exist before the first node requires logins. */}}
+{{- if and .Values.auth.enabled $change.pods (ne $change.before.auth "on") (ne $change.before.tls "off") }}
+{{- $hook = "pre-upgrade" }}
+{{- end }}
+{{ include "kvstore.adminJob" (dict "root" . "name" "users" "hook" $hook "script" (include "kvstore.usersScript" .)) }}
 {{- end }}

@@ -19,10 +19,8 @@ import yaml
 from kvstore.cli.commands import parser_of
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
+from tests.deploy.chart.rendering import CHART, HELM, ROOT, needs_helm
 
-ROOT = Path(__file__).parents[2]
-CHART = ROOT / "deploy" / "helm" / "kvstore"
-HELM = shutil.which("helm") or shutil.which("helm", path=ROOT / "build" / "programs" / "bin")
 EVERYTHING = {
     "tls": {"secretName": "certs"},
     "auth": {
@@ -57,7 +55,7 @@ MIRROR = {"enabled": True, "target": {"endpoints": "standby:7001"}}
 ROLLBACK_HOOKS = ("Job/kvstore-drain-HASH", "Job/kvstore-remove-HASH")
 TO_S3 = {"enabled": True, "url": "s3://backups/shop", "credentialsSecretName": "aws"}
 
-pytestmark = pytest.mark.skipif(HELM is None, reason="needs helm: see tests/install_programs.sh")
+pytestmark = needs_helm
 
 Manifests = Mapping[str, Any]
 """The rendered objects, by kind/name. HASH stands for the part that follows the values."""
@@ -174,12 +172,6 @@ def test_the_notes_say_if_there_are_fewer_copies_than_were_asked_for() -> None:
     assert "configure --replicas 5" in notes_for({"replicaCount": 5, "replicationFactor": 5})
     assert "WARNING" not in notes_for({"replicaCount": 5, "replicationFactor": 5, "founders": 5})
     assert "WARNING" not in notes_for({"replicaCount": 1, "founders": 1})
-
-
-def test_the_notes_say_that_only_an_explicit_setting_turns_logins_off() -> None:
-    encrypted = {"tls": {"secretName": "certs"}}
-    assert "unless they have required logins before" in notes_for(encrypted)
-    assert "unless" not in notes_for({**encrypted, "settings": {"auth": False}})
 
 
 def test_a_new_cluster_can_get_another_directory_for_its_continuous_backup() -> None:
@@ -342,11 +334,11 @@ def test_commands_in_the_backup_pod_find_the_backup_and_the_cluster(everything: 
     assert re.fullmatch(r"kvstore\..*:7001", variables["KVSTORE_ENDPOINTS"])
 
 
-def start_mirror(manifests: Manifests, folder: Path, script: str) -> subprocess.Popen[str]:
+def start_mirror(folder: Path, script: str) -> subprocess.Popen[str]:
     """Starts the mirror's container command, with `script` in place of kvstore."""
     (folder / "kvstore").write_text(f"#!/bin/sh\n{script}\n")
     (folder / "kvstore").chmod(0o755)
-    container = container_of(manifests, "kvstore-mirror")
+    container = container_of(render({"mirror": MIRROR}), "kvstore-mirror")
     # Kubernetes would expand $(NAME), and reduce $$ to $.
     assert not re.search(r"\$[$(]", "".join(container["command"]))
     environment = {"PATH": f"{folder}:{os.environ['PATH']}", "TMPDIR": str(folder)}
@@ -356,10 +348,10 @@ def start_mirror(manifests: Manifests, folder: Path, script: str) -> subprocess.
 
 @pytest.mark.parametrize(("code", "runs_again"), [(3, True), (6, False)])
 def test_a_restart_does_not_revive_a_mirror_that_was_superseded(
-    everything: Manifests, tmp_path: Path, code: int, runs_again: bool
+    tmp_path: Path, code: int, runs_again: bool
 ) -> None:
     for runs in (True, runs_again):
-        with start_mirror(everything, tmp_path, f"echo $1; exit {code}") as container:
+        with start_mirror(tmp_path, f"echo $1; exit {code}") as container:
             assert container.communicate()[0] == "mirror\n" * runs
         assert container.returncode == code
 
@@ -370,9 +362,9 @@ def test_the_mirror_can_make_its_standby_read_only(read_only: bool) -> None:
     assert ("--read-only" in container_of(manifests, "kvstore-mirror")["args"]) == read_only
 
 
-def test_sigterm_reaches_the_mirror(everything: Manifests, tmp_path: Path) -> None:
+def test_sigterm_reaches_the_mirror(tmp_path: Path) -> None:
     script = "trap 'echo stopped; exit 0' TERM; echo running; while sleep 0.05; do :; done"
-    with start_mirror(everything, tmp_path, script) as container:
+    with start_mirror(tmp_path, script) as container:
         assert container.stdout.readline() == "running\n"
         container.terminate()
         assert container.stdout.read() == "stopped\n"

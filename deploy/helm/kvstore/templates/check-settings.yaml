@@ -1,0 +1,39 @@
+{{- /*
+Before an upgrade replaces the nodes, this hook tries their new image, settings and certificate.
+If the hook fails, no pod stops. Images before 0.14.0 lack --check, and only have to start.
+*/ -}}
+{{- $change := include "kvstore.change" . | fromYaml -}}
+{{- $isWanted := ne (toString .Values.jobs.checkSettings) "false" -}}
+{{- if and $isWanted $change.pods (not (deepEqual $change.before $change.after)) -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "kvstore.name" . }}-check
+  labels: {{- include "kvstore.labels" (list . "check") | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  template:
+    metadata: {{- include "kvstore.podMetadata" (list . "check" .Values.jobs) | nindent 6 }}
+    spec:
+      {{- include "kvstore.pod" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: check
+          {{- include "kvstore.container" . | nindent 10 }}
+          command:
+            - sh
+            - -euc
+            - |
+              kvstore serve --help >"${TMPDIR:-/tmp}/help"
+              if grep -qw -- --check "${TMPDIR:-/tmp}/help"; then exec kvstore "$@" --check; fi
+            - sh
+          {{- include "kvstore.nodeCommand" . | replace "$(POD_NAME)" (printf "%s-0" (include "kvstore.name" .)) | nindent 10 }}
+          resources: {{- toYaml .Values.jobs.resources | nindent 12 }}
+          volumeMounts: {{- include "kvstore.volumeMounts" . | nindent 12 }}
+      volumes: {{- include "kvstore.volumes" (list . "node") | nindent 8 }}
+{{- end }}

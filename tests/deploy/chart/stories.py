@@ -1,0 +1,98 @@
+"""Two stories of a release, by the manual's steps. They run locally, and in a real Kubernetes."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.deploy.chart.operating import Operator
+from tests.deploy.chart.rendering import CommandFailed
+from tests.deploy.chart.shell import CHART_README, commands_under
+
+GATEWAYS = ("redis", "http")
+SERVICES = {
+    "partitions": 4,
+    "redis.enabled": True,
+    "http.enabled": True,
+    "backup.enabled": True,
+    "backup.claimName": "nightly",
+    "continuousBackup.enabled": True,
+    "continuousBackup.claimName": "backups",
+}
+USERS = {
+    "auth.roles": {
+        "app": {"read": [""], "write": ["test/", "redis/"]},
+        "root": {"read": [""], "write": [""], "admin": True},
+    },
+    "auth.users": {"shop": ["app"], "root": ["root"]},
+}
+TOKEN_SECRETS = ("backup.tokenSecretName", "continuousBackup.tokenSecretName")
+
+
+def get_tls_and_users_while_serving(operator: Operator) -> None:
+    for claim in ("nightly", "backups"):
+        operator.release.create_claim(claim)
+    operator.install(SERVICES)
+    operator.write(gateways=GATEWAYS)
+    operator.create_tls_secret()
+    operator.take_step(1)
+    operator.take_step(2)
+    operator.write(gateways=GATEWAYS, is_encrypted=True)
+    operator.take_step(3)
+    operator.take_step(4, USERS)
+    operator.write(gateways=GATEWAYS, is_encrypted=True, token=operator.create_token("shop"))
+    operator.create_token("root")
+    notes = operator.take_step(5, dict.fromkeys(TOKEN_SECRETS, "root-token"))
+
+    assert "WARNING" not in notes
+    operator.check_writes()
+    assert "security: encrypted, users required" in operator.kvstore("status")
+    operator.await_backup()
+    operator.back_up_now()
+
+
+def refuse_callers_without_a_token(operator: Operator) -> None:
+    operator.stop_writing()
+    outcomes = operator.try_writes(gateways=GATEWAYS, is_encrypted=True)
+    assert [line for line in outcomes if not re.search("Unauthenticated|NOAUTH|401", line)] == []
+
+
+def drop_users_and_tls_while_serving(operator: Operator) -> None:
+    """Continues `get_tls_and_users_while_serving`."""
+    assert "still require logins" in operator.upgrade({"auth.enabled": False})
+    assert "WARNING" not in operator.take_step(6)
+    operator.write(gateways=GATEWAYS)
+    operator.take_step(7, dict.fromkeys(TOKEN_SECRETS, ""))
+    operator.take_step(8)
+
+    operator.check_writes()
+    assert "encrypted," not in operator.kvstore("status")
+    operator.await_backup()
+
+
+def lose_all_volumes_and_restore(operator: Operator) -> None:
+    for claim in ("nightly", "backups"):
+        operator.release.create_claim(claim)
+    operator.create_tls_secret()
+    secured = {"tls.secretName": "kvstore-tls", "auth.enabled": True, **USERS}
+    notes = operator.install(SERVICES | secured | dict.fromkeys(TOKEN_SECRETS, "root-token"))
+    operator.follow_warning(notes, "the continuous backup waits", user="root")
+    token = operator.create_token("shop")
+    operator.write(gateways=GATEWAYS, is_encrypted=True, token=token)
+    refuse_callers_without_a_token(operator)
+    operator.await_backup()
+
+    operator.shell("""kubectl delete pvc data-kvstore-{0,1,2} --wait=false
+        kubectl delete pod kvstore-{0,1,2}""")
+    stop_services, restore = commands_under(CHART_README, "Restoring")
+    assert "while `restoring` is true" in operator.shell(stop_services)
+    with pytest.raises(CommandFailed, match="token"):
+        operator.lost_keys(token)
+    assert "verified" in operator.shell(restore)
+    assert not operator.lost_keys(token)
+    assert "WARNING" not in operator.upgrade({"continuousBackup.directory": "second"})
+
+    operator.write(gateways=GATEWAYS, is_encrypted=True, token=token)
+    operator.await_backup()
+    operator.back_up_now()

@@ -1,0 +1,141 @@
+"""What the chart refuses, runs first or warns of, given the objects of the running release."""
+
+from __future__ import annotations
+
+import json
+from functools import cache
+
+import pytest
+
+from tests.deploy.chart.rendering import CommandFailed, needs_helm, render_beside
+
+pytestmark = needs_helm
+
+TLS = {"tls": {"secretName": "certs"}}
+OPTIONAL_TLS = TLS | {"settings": {"tls": "optional"}}
+USERS = {"users": {"shop": []}}
+LOGINS = TLS | {"auth": {"enabled": True, **USERS}}
+ARCHIVE = {"enabled": True, "claimName": "backups"}
+MIRROR = {"enabled": True, "source": {"endpoints": "source:7001"}}
+FIVE = {"replicaCount": 5}
+
+
+@pytest.fixture(scope="module")
+def last_of(tmp_path_factory):
+    """Returns the last revision of a release that gets these values one after another."""
+    folder = tmp_path_factory.mktemp("chart")
+
+    @cache
+    def render(*history: str):
+        running = render(*history[:-1]).objects if history[:-1] else []
+        (folder / "my.yaml").write_text(history[-1])
+        return render_beside(running, folder, "--values=my.yaml")
+
+    return lambda *history: render(*map(json.dumps, history))
+
+
+def names(jobs):
+    return [job["metadata"]["name"] for job in jobs]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "advice"),
+    [
+        ({}, TLS, "from off to required in one upgrade"),
+        ({}, LOGINS, "from off to required in one upgrade"),
+        (TLS, {}, "from required to off in one upgrade"),
+        (LOGINS, OPTIONAL_TLS, "until you set `settings: {auth: off}`"),
+        (OPTIONAL_TLS, OPTIONAL_TLS | LOGINS, "needs TLS to be required"),
+        (OPTIONAL_TLS, {"settings": {"tls": "optional"}}, "needs tls.secretName"),
+        (OPTIONAL_TLS, {"tls": {"secretName": "certs", "clients": False}}, "would refuse clients"),
+        ({}, {"founders": 1}, "use --set founders=3"),
+        ({}, {"persistence": {"size": "1Gi"}}, "volumes cannot shrink"),
+        ({}, {"persistence": {"size": "11Gi"}}, "patch pvc data-kvstore-0 data-kvstore-1 data"),
+    ],
+)
+def test_a_change_that_cannot_work_is_refused(last_of, before, after, advice):
+    with pytest.raises(CommandFailed) as refusal:
+        last_of(before, after)
+    assert advice in str(refusal.value)
+
+
+def test_a_single_node_gets_tls_in_one_upgrade(last_of):
+    single = {"replicaCount": 1, "founders": 1}
+    assert "WARNING" not in last_of(single, single | TLS).notes
+
+
+@pytest.mark.parametrize(
+    ("history", "warning"),
+    [
+        ((LOGINS, TLS), "still require logins"),
+        ((LOGINS, TLS, TLS | FIVE), "still require logins"),
+        (({}, {"partitions": 32}), "`partitions` has changed"),
+        (({}, {"settings": {"value_bytes_max": "4Mi"}}), "configure --value-bytes-max 4Mi"),
+        (({"settings": {"value_bytes_max": "4Mi"}}, {}), "The limit cannot fall"),
+        ((FIVE, FIVE | {"replicationFactor": 5}), "configure --replicas 5\n"),
+        (({}, {"replicationFactor": 1}), "configure --replicas 1 --yes"),
+        (({"mirror": MIRROR | {"readOnly": True}}, {"mirror": MIRROR}), "kvstore promote"),
+        (({"settings": {"log_jsn": True}},), "settings.log_jsn is not a setting"),
+    ],
+)
+def test_the_notes_warn_of_a_value_that_has_no_effect(last_of, history, warning):
+    notes = last_of(*history).notes
+    assert notes.count("WARNING") == 1
+    assert warning in notes
+
+
+def test_the_notes_call_a_release_open_only_if_that_is_certain(last_of):
+    claim = "Any pod that can reach the nodes may read and write"
+    assert claim in last_of({}).notes
+    assert claim in last_of(LOGINS, TLS | {"settings": {"auth": "off"}}).notes
+    assert claim not in last_of(LOGINS, TLS).notes
+    assert claim not in last_of(TLS).notes  # its volumes may be those of a release with logins
+
+
+def test_new_settings_and_images_are_tried_before_a_pod_stops(last_of):
+    for values in ({"settings": {"log_json": True}}, {"image": {"tag": "next"}}):
+        assert names(last_of({}, values).hooks_for("pre-upgrade")) == ["kvstore-check"]
+    assert last_of({}, FIVE).hooks_for("pre-upgrade") == []
+
+
+def test_users_are_created_before_a_node_requires_logins(last_of):
+    assert names(last_of(TLS, LOGINS).hooks_for("pre-upgrade")) == [
+        "kvstore-check",
+        "kvstore-users",
+    ]
+
+
+def test_each_installation_and_upgrade_creates_the_users(last_of):
+    assert names(last_of(LOGINS).hooks_for("post-install")) == ["kvstore-users"]
+    assert names(last_of(LOGINS, LOGINS).hooks_for("post-upgrade")) == ["kvstore-users"]
+
+
+def test_scaling_down_drains_before_the_pods_stop_and_removes_afterwards(last_of):
+    revision = last_of(FIVE, {})
+    assert names(revision.hooks_for("pre-upgrade")) == ["kvstore-drain"]
+    assert names(revision.hooks_for("post-upgrade")) == ["kvstore-remove"]
+
+
+def test_nothing_but_the_nodes_runs_while_a_release_is_restored(last_of):
+    token = {"tokenSecretName": "token"}
+    services = {
+        "redis": {"enabled": True},
+        "http": {"enabled": True},
+        "backup": ARCHIVE | token,
+        "continuousBackup": ARCHIVE | token,
+        "mirror": MIRROR | {"target": token},
+    }
+    revision = last_of(LOGINS, LOGINS | services | {"restoring": True})
+    specs = [each["spec"] for each in revision.objects if each["kind"] in ("Deployment", "CronJob")]
+    assert [spec.get("replicas") == 0 or spec.get("suspend") for spec in specs] == [True] * 5
+    assert revision.hooks_for("post-upgrade") == []
+
+
+def test_a_new_installation_on_old_volumes_needs_all_their_nodes(last_of, tmp_path):
+    def is_kept(manifest):
+        annotations = manifest["metadata"].get("annotations") or {}
+        return annotations.get("helm.sh/resource-policy") == "keep"
+
+    volume = {"kind": "PersistentVolumeClaim", "metadata": {"name": "data-kvstore-0"}}
+    with pytest.raises(CommandFailed, match="use --set replicaCount=5"):
+        render_beside([*filter(is_kept, last_of(FIVE).objects), volume], tmp_path)

@@ -1,0 +1,26 @@
+"""The two stories of a release, which CI follows with local processes, in a real Kubernetes."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.deploy.chart import stories
+from tests.deploy.chart.operating import Operator
+from tests.kubernetes.namespace import image_values, required, temporary_namespace
+
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1800)]
+
+
+@pytest.fixture
+def operator():
+    with temporary_namespace() as release:
+        yield Operator(release, image_values(required("IMAGE")))
+
+
+def test_a_plain_release_gets_tls_and_users_while_it_serves_and_drops_them_again(operator):
+    stories.get_tls_and_users_while_serving(operator)
+    stories.drop_users_and_tls_while_serving(operator)
+
+
+def test_a_secured_release_loses_all_volumes_and_comes_back_from_its_backup(operator):
+    stories.lose_all_volumes_and_restore(operator)
