@@ -5,6 +5,10 @@
 # stopped however the script exits.
 set -euo pipefail
 
+# The user's settings may be those of another cluster.
+unset KVSTORE_{ENDPOINTS,TIMEOUT,OUTPUT,TLS_CA,TLS_CERT,TLS_KEY,TOKEN,TOKEN_FILE}
+export KVSTORE_CLIENT_CONFIG=/dev/null
+
 data=${1:-"$(dirname "$0")/debian-packages.jsonl.xz"}
 key=${2:-debian/bookworm/bash}
 folder=$(mktemp -d "${TMPDIR:-/tmp}/kvstore-demo.XXXXXX")

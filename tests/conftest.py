@@ -30,6 +30,7 @@ from tests.support import (
     schedule,
     slow_tests,
     stages,
+    surroundings,
     warm_nodes,
 )
 from tests.support.solo_time import SoloLoop
@@ -37,6 +38,8 @@ from tests.support.solo_time import SoloLoop
 # A shell makes its background jobs ignore SIGINT, and the commands under test would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+surroundings.hide_client_settings()
 
 # A command that would warn of a mistake fails instead. The fixture `lenient` turns that off.
 os.environ["KVSTORE_STRICT"] = "1"
@@ -126,7 +129,7 @@ def command(
     monkeypatch: pytest.MonkeyPatch,
     request: pytest.FixtureRequest,
 ) -> Command:
-    """The CLI, isolated from the environment variables of the user who runs the tests."""
+    """The CLI, without the variables that point other tests to a cluster."""
     for name in ("ENDPOINTS", "TIMEOUT", "OUTPUT"):
         monkeypatch.delenv(f"KVSTORE_{name}", raising=False)
     if not _has_real_nodes(request.node):

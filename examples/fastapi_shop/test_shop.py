@@ -1,5 +1,6 @@
 """Tests of the shop on a real cluster, which kvstore's pytest fixtures start."""
 
+import os
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +19,9 @@ def shop(
     kvstore_cluster: LocalCluster, kvstore_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[TestClient]:
     """The running service. `kvstore_client` has emptied its cluster."""
+    for name in list(os.environ):
+        if name.startswith("KVSTORE_"):  # they may hold the credentials of another cluster
+            monkeypatch.delenv(name)
     monkeypatch.setenv("KVSTORE_ENDPOINTS", kvstore_cluster.endpoints)
     monkeypatch.setenv("KVSTORE_TIMEOUT", "30")
     with TestClient(app) as client:

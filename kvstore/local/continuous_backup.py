@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import sys
 from dataclasses import asdict
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.durable import make_directory, write_durably
+from kvstore.local.environment import client_environment
 from kvstore.local.gateways import stop_process
 from kvstore.local.processes import ProcessIdentity, ProcessState, spawn, state_of
 from kvstore.local.state import BACKUP_FOLDER, archive_of
@@ -25,11 +25,8 @@ def start_backup(cluster_folder: Path, flags: list[str]) -> ProcessIdentity:
     if process is None or state_of(process) is ProcessState.DOWN:
         archive = str(archive_of(cluster_folder).absolute())
         command = [sys.executable, "-P", "-m", "kvstore", "backup", "--continuous", archive, *flags]
-        # The user's settings and credentials may be those of another cluster.
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("KVSTORE_")}
-        environment["KVSTORE_CLIENT_CONFIG"] = os.devnull
         make_directory(cluster_folder / BACKUP_FOLDER)
-        process = spawn(command, environment, cluster_folder / LOG_FILE)
+        process = spawn(command, client_environment(), cluster_folder / LOG_FILE)
         record = json.dumps(asdict(process)).encode()
         write_durably(cluster_folder / _RECORD_FILE, record, is_locked=True)
     return process

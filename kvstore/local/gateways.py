@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import socket
 import sys
@@ -16,6 +15,7 @@ from typing import Final, NamedTuple
 from kvstore.durable import make_directory, write_durably
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.compose import advice_for_port
+from kvstore.local.environment import client_environment
 from kvstore.local.plan import HOST, free_ports, is_port_free
 from kvstore.local.processes import (
     ProcessIdentity,
@@ -149,10 +149,8 @@ def stop_process(process: ProcessIdentity, signum: signal.Signals) -> None:
 def _launch(folder: Path, arguments: list[str], port: int, kept: dict[str, str]) -> ProcessIdentity:
     command = [sys.executable, "-P", "-m", "kvstore", *arguments, f"--listen={HOST}:{port}"]
     command += [f"--{name}={value}" for name, value in kept.items()]
-    # With the user's certificate, the gateway would give everyone that user's rights.
-    environment = {k: v for k, v in os.environ.items() if not k.startswith("KVSTORE_TLS_")}
     make_directory(folder)
-    process = spawn(command, environment, folder / _LOG_FILE)
+    process = spawn(command, client_environment(), folder / _LOG_FILE)
     record = {"port": port, **kept, "process": asdict(process)}
     write_durably(folder / _RECORD_FILE, json.dumps(record).encode(), is_locked=True)
     return process

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections import deque
 from pathlib import Path
@@ -10,31 +9,12 @@ from typing import Final
 
 from kvstore.errors import ConfigurationError
 from kvstore.local.compose import advice_for_port
+from kvstore.local.environment import node_environment
 from kvstore.local.plan import HOST, is_port_free
 from kvstore.local.processes import spawn
 from kvstore.local.state import DATA_FOLDER, LOG_FILE, LocalClusterState, LocalNode, write_state
 
 _LOG_BYTES_MAX: Final = 16 << 20
-# Only flags set a node's identity. The environment may change all other settings.
-_NOT_INHERITED: Final = frozenset(
-    {
-        "KVSTORE_CONFIG",
-        "KVSTORE_NODE_ID",
-        "KVSTORE_LISTEN",
-        "KVSTORE_DATA_DIR",
-        "KVSTORE_INITIAL_NODES",
-        "KVSTORE_JOIN",
-        "KVSTORE_PEER_VIA",
-        "KVSTORE_REJOIN",
-        "KVSTORE_AUTO_JOIN",
-        "NOTIFY_SOCKET",
-        "KVSTORE_CLOCK_FILE",
-        # These are meant for the user's own client commands.
-        "KVSTORE_TLS_CA",
-        "KVSTORE_TLS_CERT",
-        "KVSTORE_TLS_KEY",
-    }
-)
 
 
 def check_port(state: LocalClusterState, node: LocalNode) -> None:
@@ -61,7 +41,7 @@ def launch(
     log.parent.mkdir(mode=0o700, exist_ok=True)
     if log.exists() and log.stat().st_size > _LOG_BYTES_MAX:
         log.replace(log.with_suffix(".log.1"))
-    environment = {k: v for k, v in os.environ.items() if k not in _NOT_INHERITED}
+    environment = node_environment()
     for name, value in {**state.shape.settings, **node.settings}.items():
         environment[f"KVSTORE_{name.upper()}"] = value
     command = _command(folder, state, node) + (["--rejoin"] if rejoin else [])
@@ -90,9 +70,8 @@ def check_settings(folder: Path, state: LocalClusterState) -> None:
 
     for node in state.nodes.values():
         own = {**state.shape.settings, **node.settings}
-        # This process's environment may have TLS files for the user's client commands.
-        plain = {} if "tls_ca" in own else {"tls": "off"}
-        load_settings({**_identity_settings(folder, state, node), **plain, **own})
+        flags = {**_identity_settings(folder, state, node), **own}
+        load_settings(flags, environment=node_environment())
 
 
 def _identity_settings(folder: Path, state: LocalClusterState, node: LocalNode) -> dict[str, str]:

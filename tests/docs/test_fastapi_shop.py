@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.surroundings import settings_of_another_cluster
+
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples" / "fastapi_shop"
 TYPED_PROGRAM = """
@@ -39,9 +41,10 @@ def run(module, *arguments, cwd=ROOT):
 
 
 @pytest.mark.process
-def test_the_tests_of_the_service_pass(tmp_path):
+def test_the_tests_of_the_service_pass_for_a_user_of_another_cluster(tmp_path):
     shutil.copytree(EXAMPLE, tmp_path / "shop")
-    done = run("pytest", cwd=tmp_path / "shop")
+    with settings_of_another_cluster(tmp_path):
+        done = run("pytest", cwd=tmp_path / "shop")
     assert done.returncode == 0, done.stdout
     assert "3 passed" in done.stdout
 

@@ -95,7 +95,7 @@ def test_the_async_client_fixture_reports_that_pytest_asyncio_is_missing(
 @pytest.mark.process
 def test_the_examples_of_the_page_pass(pytester: pytest.Pytester, run: Run) -> None:
     page = (ROOT / "docs" / "use" / "testing-your-code.md").read_text()
-    seats, conftest, payment, repair, isolation = _BLOCK.findall(page)
+    seats, _at_import, conftest, payment, repair, isolation = _BLOCK.findall(page)
     pytester.makeconftest(conftest)
     pytester.makepyfile(
         test_1_seats=seats,

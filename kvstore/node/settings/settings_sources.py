@@ -21,6 +21,7 @@ def load_settings(
     flags: Mapping[str, object],
     toml_file: Path | None = None,
     warn: Callable[[str], None] = lambda _sentence: None,
+    environment: Mapping[str, str] | None = None,
 ) -> NodeSettings:
     """Returns the settings from `flags`, the environment, `toml_file` and defaults, in that order
     of precedence. `warn` gets a sentence for each value of the file that a variable overrides.
@@ -28,7 +29,7 @@ def load_settings(
     Raises ConfigurationError, whose message is one sentence that names field, value and limit.
     """
     in_file = {} if toml_file is None else read_settings(expand_home(toml_file))
-    variables = _environment_settings(os.environ)
+    variables = _environment_settings(os.environ if environment is None else environment)
     for name, value in in_file.items():
         text = str(value).lower() if isinstance(value, bool) else str(value)
         if name not in flags and variables.get(name, text) != text:

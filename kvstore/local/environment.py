@@ -1,0 +1,38 @@
+"""The environment variables that the processes of a local cluster get.
+
+The user's settings and credentials may be those of another cluster, and must not reach them.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+_PREFIX: Final = "KVSTORE_"
+_NOT_FOR_NODES: Final = frozenset(
+    {
+        # Only the local cluster decides who a node is, whom it calls, and how it is secured.
+        *("CONFIG", "NODE_ID", "LISTEN", "ADVERTISE", "DATA_DIR", "CLOCK_FILE"),
+        *("INITIAL_NODES", "JOIN", "PEER_VIA", "REJOIN", "AUTO_JOIN"),
+        *("TLS", "TLS_CA", "TLS_CERT", "TLS_KEY", "AUTH"),
+        *("CLIENT_CONFIG", "ENDPOINTS", "TOKEN", "TOKEN_FILE"),
+    }
+)
+_FOR_CLIENTS: Final = ("KVSTORE_TIMEOUT", "KVSTORE_CHAOS_RUN")
+"""These name no cluster. The second is the mark by which a chaos run finds its processes."""
+
+
+def node_environment() -> dict[str, str]:
+    """Returns the variables for a node. The user may still tune its timers and sizes."""
+    dropped = {"NOTIFY_SOCKET", *(_PREFIX + name for name in _NOT_FOR_NODES)}
+    return {name: value for name, value in os.environ.items() if name.upper() not in dropped}
+
+
+def client_environment() -> dict[str, str]:
+    """Returns the variables for a gateway or a backup, whose flags alone then select a cluster."""
+    kept = {
+        name: value
+        for name, value in node_environment().items()
+        if not name.upper().startswith(_PREFIX) or name in _FOR_CLIENTS
+    }
+    return kept | {"KVSTORE_CLIENT_CONFIG": os.devnull}
