@@ -44,6 +44,8 @@ _OPTIONS_OF_OTHER_TOOLS: Final = {
 _RANGE_OPTIONS: Final = ("prefix", "all", "start", "end")
 _SINGLE_NARGS: Final = (None, "?")
 """The values of `nargs` for arguments of at most one word."""
+_ACCUMULATING_ACTIONS: Final = (argparse._AppendAction, argparse._AppendConstAction)
+_ONLY_ONCE: Final = ("--if-revision", "--if-value", "--lost", "--missing-in", "--revoke")
 
 
 class Parser(argparse.ArgumentParser):
@@ -131,7 +133,10 @@ class Parser(argparse.ArgumentParser):
         return self._convert(self._option_string_actions[name], source, text)
 
     def read(self, words: Sequence[str]) -> argparse.Namespace:
-        """Parses `words`. Raises ConfigurationError, and SystemExit after --help."""
+        """Parses `words`. Raises ConfigurationError, and SystemExit after --help.
+
+        The result's `typed_options` has the text of each option among `words`, by its long name.
+        """
         found = argparse.Namespace(**self._defaults)
         for action in self._actions:
             if argparse.SUPPRESS not in (action.dest, action.default):
@@ -148,12 +153,14 @@ class Parser(argparse.ArgumentParser):
             self.exit()
         if names >= {"--all", "--prefix"}:
             self.error("--all excludes --prefix")
+        self._report_replaced(options)
         for action, name, text in options:
             value = action.const if action.nargs == "?" else []
             if text is not None:
                 value = self._convert(action, name, text)
             action(self, found, value, name)
         self._store_arguments(found, arguments)
+        found.typed_options = {each.action.option_strings[-1]: each.value for each in options}
         return found
 
     def format_help(self) -> str:
@@ -180,6 +187,19 @@ class Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """Raises ConfigurationError, where argparse would exit."""
         raise ConfigurationError(f"{message} (see {self.prog} --help)")
+
+    def _report_replaced(self, options: Sequence[_Option]) -> None:
+        """Reports each option that a later one replaces. Refuses it if it selects or guards data,
+        because the command would silently leave some of them out."""
+        last = {each.action.dest: each for each in options}
+        for each in options:
+            later = last[each.action.dest]
+            is_same = (each.action, each.value) == (later.action, later.value)
+            if is_same or isinstance(each.action, _ACCUMULATING_ACTIONS):
+                continue
+            if each.name in _ONLY_ONCE or (each.name == "--prefix" and self.has_option("--all")):
+                self.error(f"{each.name} is given twice, but takes only one value")
+            print_message(f"ignoring {each}: {later} replaces it")
 
     def _takes_rest(self) -> bool:
         return any(each.nargs == argparse.REMAINDER for each in self._actions)
@@ -301,6 +321,9 @@ class _Option(NamedTuple):
     action: argparse.Action
     name: str
     value: str | None
+
+    def __str__(self) -> str:
+        return self.name if self.value is None else f"{self.name} {self.value}"
 
 
 class _HelpFormatter(argparse.HelpFormatter):

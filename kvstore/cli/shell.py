@@ -8,7 +8,7 @@ import os
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Final
@@ -16,7 +16,7 @@ from typing import Any, Final
 from kvstore.cli.commands import subcommands
 from kvstore.cli.completion import candidates
 from kvstore.cli.exits import ExitCode, run_reporting_errors
-from kvstore.cli.options import CliConnection, Options
+from kvstore.cli.options import CliConnection, Options, given_options
 from kvstore.cli.parser import Parser
 from kvstore.cli.run import run
 from kvstore.console.mistakes import is_strict, split_words, warn
@@ -56,7 +56,8 @@ def add_shell(parser: Parser) -> None:
     The shell runs every command except serve and shell, and expands nothing. A VALUE cannot be -,
     because standard input holds the commands. Type "help" for the commands, "timing on" for their
     durations, and "exit" or "quit" to leave. A write that Ctrl-C interrupts may have been applied.
-    In a pipe, Ctrl-C ends the shell too.
+    In a pipe, Ctrl-C ends the shell too. So does output that cannot be written, with exit code 4 if
+    commands remain.
 
     All commands form one session for session reads. The shell's own --endpoints, --timeout and
     --output apply to all of them. A command that names other endpoints or another timeout gets its
@@ -75,7 +76,8 @@ def add_shell(parser: Parser) -> None:
 def _shell(options: Options, args: Namespace) -> int:
     with CliConnection(options) as connection:
         shared = options.with_defaults(Options(connection=connection))
-        return _run_lines(_Shell(shared, args.timing), args.strict, not args.no_history)
+        shell = _Shell(shared, given_options(args).endpoints, args.timing)
+        return _run_lines(shell, args.strict, not args.no_history)
 
 
 def _run_lines(shell: _Shell, stops_at_failure: bool, keep_history: bool) -> int:
@@ -105,7 +107,7 @@ def _run_lines(shell: _Shell, stops_at_failure: bool, keep_history: bool) -> int
             if code == ExitCode.INTERRUPTED and is_interactive:
                 print_message("interrupted; the command may or may not have taken effect")
             if code in fatal_codes or (stops_at_failure and code != ExitCode.DONE):
-                return code
+                return code if is_interactive else _code_of_early_end(code, read)
             if is_interactive or code in (ExitCode.DONE, ExitCode.NO, ExitCode.CONDITION):
                 continue
             if code == ExitCode.REFUSED:  # such as removing a role that is gone already
@@ -117,11 +119,23 @@ def _run_lines(shell: _Shell, stops_at_failure: bool, keep_history: bool) -> int
     return result
 
 
+def _code_of_early_end(code: int, read: Callable[[], str | None]) -> int:
+    """Returns the exit code of a script that a command has ended with `code`. Lost output counts as
+    success only if `read` has no further command."""
+    commands = (line for line in iter(read, None) if line.strip()[:1] not in ("", "#"))
+    if code != ExitCode.OUTPUT_LOST or not any(commands):
+        return code
+    print_message("the remaining commands were not run")
+    return ExitCode.UNKNOWN
+
+
 class _Shell:
     """Executes the lines of a shell session. `is_ended` is set by exit or quit."""
 
-    def __init__(self, options: Options, timing: bool) -> None:
+    def __init__(self, options: Options, typed_endpoints: str | None, timing: bool) -> None:
         self._options = options
+        # Some commands, such as chaos, heed only endpoints that are typed.
+        self._leading_words = [f"--endpoints={typed_endpoints}"] if typed_endpoints else []
         self._timing = timing
         self.is_ended = False
 
@@ -150,8 +164,9 @@ class _Shell:
 
     def _run(self, words: list[str]) -> int:
         begun_s = time.monotonic()
+        has_endpoints = any(word.partition("=")[0] == "--endpoints" for word in words)
         try:
-            return run(words, self._options)
+            return run(words if has_endpoints else [*self._leading_words, *words], self._options)
         finally:
             if self._timing:
                 sys.stdout.flush()

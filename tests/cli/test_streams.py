@@ -98,7 +98,8 @@ def test_a_shell_ends_when_its_results_are_lost(shell: Shell, cluster: LocalClus
     finished = shell(
         "printf 'put shell-lost/a 1\\nput shell-lost/b 1\\n' | $KVSTORE shell > /dev/full"
     )
-    assert finished.returncode == 8
+    assert finished.returncode == 4
+    assert "the remaining commands were not run" in finished.stderr
     with Client(cluster.endpoints, timeout_s=20) as kv:
         assert (kv.get("shell-lost/a"), kv.get("shell-lost/b")) == (b"1", None)
 

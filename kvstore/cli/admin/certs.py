@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kvstore.cli.ignored_options import report_ignored
 from kvstore.cli.parser import Parser, integer
 from kvstore.console.printing import print_message
 from kvstore.errors import ConfigurationError
@@ -58,6 +59,8 @@ def _create(_options: Options, args: Namespace) -> None:
     nodes, users, hosts = (split_list(each or "") for each in (args.nodes, args.users, args.hosts))
     if not nodes and not users:
         raise ConfigurationError("no names were given: pass --nodes n1,n2,n3 or --users NAME")
+    if not nodes:
+        report_ignored(args, ["--hosts"], "only the certificates of --nodes name hosts")
     folder = expand_home(args.folder)
     days = args.days or certificates.DAYS_DEFAULT
     is_new = certificates.create_certificates(folder, nodes, users, hosts, days)

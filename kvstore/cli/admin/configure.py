@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from argparse import Namespace
 
+from kvstore.cli.ignored_options import report_ignored
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, bounded, integer
 from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
@@ -37,6 +38,8 @@ def add_configure(parser: Parser) -> None:
 
 def _configure(options: Options, args: Namespace) -> None:
     replicas, size = args.replicas, args.value_bytes_max
+    if replicas is None:
+        report_ignored(args, ["--yes"], "only --replicas asks")
     if replicas is not None and not args.yes:
         before = options.run(lambda client: client.configure()).replication_factor
         if replicas < before:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from kvstore.cli.exits import ExitCode
+from kvstore.cli.ignored_options import report_ignored
 from kvstore.cli.options import Options, Output, partition_name
 from kvstore.cli.parser import Parser
 from kvstore.cli.progress import status_updates
@@ -103,6 +104,8 @@ def _drain(options: Options, args: Namespace) -> None:
     from kvstore.client.admin.draining import DrainProgress, node_shape  # noqa: PLC0415 - not for --help
 
     name, is_dry_run = args.node, args.dry_run
+    if is_dry_run:
+        report_ignored(args, ["--wait"], "--dry-run moves nothing")
 
     async def drain(client: AsyncClient) -> ClusterStatus:
         await client.reshape("drain", name, dry_run=is_dry_run)

@@ -17,7 +17,14 @@ from kvstore.cli.parser import Parser
 from kvstore.cli.progress import status_updates
 from kvstore.client.admin.health import pluralize
 from kvstore.codec.text import to_cell, to_json
-from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
+from kvstore.console.printing import (
+    OutputLost,
+    discard_output,
+    print_message,
+    reporting_applied_write,
+    write_json,
+    write_line,
+)
 from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
 from kvstore.parsing.values import split_list
 
@@ -204,7 +211,6 @@ def _confirm(lost: Sequence[str] | None) -> bool:
     """Asks the operator to confirm. Raises ConfigurationError if there is no terminal."""
     if not sys.stdin.isatty():
         raise ConfigurationError("nothing was changed: give --yes to carry out this plan")
-    sys.stdout.flush()
     gone = f"{', '.join(lost)} will never run with the old data again" if lost else "this is right"
     print_message(f"Type yes if {gone}:")
     return sys.stdin.readline().strip().lower() == "yes"
@@ -254,7 +260,6 @@ class _RecoveryPrinter:
             self._print_line(f"transaction {each.name.hex()} {state}: {lacks}")
         if (more := len(plan.broken) - _TRANSACTIONS_SHOWN) > 0:
             self._print_line(f"{more} more parts of transactions are missing")
-        sys.stdout.flush()
 
     def show_result(self, frozen: Survey, plan: RecoveryPlan) -> None:
         """Reports that the cluster is available again, and what the operator still has to do."""
@@ -281,7 +286,19 @@ class _RecoveryPrinter:
                 )
 
     def _print_line(self, text: str) -> None:
-        (print_message if self._is_json else write_line)(text)
+        """Prints a line of the plan. A recovery must not stop with frozen nodes because its output
+        is lost, so the line then goes to standard error."""
+        if self._is_json:
+            print_message(text)
+            return
+        try:
+            write_line(text)
+            sys.stdout.flush()
+        except OutputLost:
+            if self._args.dry_run:
+                raise
+            discard_output()
+            print_message(text)
 
     def _plan_lines(self, survey: Survey, plan: RecoveryPlan) -> Iterator[str]:
         count = len(plan.map.partitions)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.backup.file_io import STDIO
+from kvstore.cli.ignored_options import CLIENT_OPTIONS, report_ignored, report_ignored_output
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, duration, point_in_time
 from kvstore.errors import ConfigurationError
@@ -107,6 +108,8 @@ def _backup(options: Options, args: Namespace) -> None:
 
         if args.interval or args.keep or args.metrics_listen:
             raise ConfigurationError("--interval, --keep and --metrics-listen need --continuous")
+        if args.file == STDIO:
+            report_ignored_output(args, "standard output gets the backup")
         back_up(options, args)
         return
     from kvstore.cli.backups.backup_jobs import back_up_continuously  # noqa: PLC0415
@@ -116,6 +119,8 @@ def _backup(options: Options, args: Namespace) -> None:
         raise ConfigurationError(
             "--continuous writes snapshots to a directory, and excludes --force and --per-partition"
         )
+    report_ignored(args, ["--compress"], "a continuous backup is always compressed")
+    report_ignored_output(args, "a continuous backup has no result to format")
     schedule = Schedule(args.interval or _INTERVAL_S_DEFAULT, args.keep or _KEEP_S_DEFAULT)
     if schedule.keep_s < schedule.interval_s:
         raise ConfigurationError("--keep must be at least as long as --interval")
@@ -265,6 +270,10 @@ def _restore(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--list writes nothing, and excludes all options but --check")
     if is_in_place and (has_other_mode or args.check):
         raise ConfigurationError("--prefix and --replace exclude all options but --at and --yes")
+    if args.check or args.list:
+        report_ignored(args, CLIENT_OPTIONS, "--check and --list call no cluster")
+    if not args.replace:
+        report_ignored(args, ["--yes"], "only --replace asks")
     if args.file == STDIO:
         require_standard_input(options)
     if args.list and is_directory(args.file):

@@ -62,6 +62,8 @@ def run_fast_path(argv: Sequence[str]) -> int:
     shared = read_shared_options(
         {name: options[name] for name in SHARED_OPTIONS if name in options}
     )
+    if _has_ignored_option(command, arguments, options):
+        raise NeedsFullClient("the full CLI reports ignored options")
     if command == "health":
         address = arguments[0] if arguments else shared["endpoints"].split(",")[0].strip()
         return _health(seed_nodes_of(shared | {"endpoints": address}), address)
@@ -116,6 +118,12 @@ def _parse_argv(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
         if words and len(words) - 1 + ("value" in options) in _COMMANDS[words[0]][0]:
             return words, options
     raise NeedsFullClient("it is another command")
+
+
+def _has_ignored_option(command: str, arguments: Sequence[str], options: dict[str, str]) -> bool:
+    if command != "health":
+        return "quiet" in options and "output" in options
+    return bool(options.keys() & {"output", "token-file"} or (arguments and "endpoints" in options))
 
 
 def _health(seeds: SeedNodes, address: str) -> int:

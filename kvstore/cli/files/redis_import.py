@@ -14,7 +14,13 @@ from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client.outcomes import after_earlier_steps
 from kvstore.codec.text import to_cell
-from kvstore.console.printing import counted, print_message, reporting_applied_write, write_line
+from kvstore.console.printing import (
+    OutputLost,
+    counted,
+    print_message,
+    reporting_applied_write,
+    write_line,
+)
 from kvstore.datatools.from_redis.address import RedisAddress
 from kvstore.datatools.from_redis.copier import DatabaseCopier, Mode
 from kvstore.datatools.from_redis.deletions import Deletions
@@ -22,7 +28,7 @@ from kvstore.datatools.from_redis.journal import Journal
 from kvstore.datatools.from_redis.source import RedisSource
 from kvstore.datatools.from_redis.tally import Tally
 from kvstore.datatools.from_redis.target import GatewayTarget
-from kvstore.errors import ConfigurationError, PermissionDenied, Unauthenticated
+from kvstore.errors import ConfigurationError, OutcomeUnknown, PermissionDenied, Unauthenticated
 from kvstore.redis.core.layout import DATABASES
 
 _STEPS_PER_KEY: Final = 1000
@@ -38,6 +44,12 @@ def import_redis(options: Options, address: RedisAddress, prefix: bytes, mode: M
     try:
         with abort_on_sigterm():
             options.run_transfer(job.run)
+    except OutputLost as lost:
+        if verify:
+            raise
+        raise OutcomeUnknown(
+            f"the import is incomplete, because standard output could not be written: {lost}"
+        ) from lost
     except sqlite3.OperationalError as problem:
         raise ConfigurationError(
             f"a large collection could not be sorted: {problem}; set TMPDIR to a place with room"
@@ -57,12 +69,13 @@ def import_redis(options: Options, address: RedisAddress, prefix: bytes, mode: M
     summary = ", ".join(f"{count} {name}" for name, count in counts.items())
     line = f"{'compared' if verify else 'imported'} {address} in {seconds:.1f} s; keys: {summary}"
     result = {**counts, "seconds": round(seconds, 3)}
+    is_complete = not (tally.listed or job.loses_field_ttls)
     if verify:
         options.show(result, line)
     else:
-        with reporting_applied_write():
+        with reporting_applied_write(is_success=is_complete):
             options.show(result, line)
-    return ExitCode.NO if tally.listed or job.loses_field_ttls else ExitCode.DONE
+    return ExitCode.DONE if is_complete else ExitCode.NO
 
 
 class _Job:

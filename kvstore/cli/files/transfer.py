@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.backup.file_io import STDIO, errors_with_path, is_standard_output, is_stream
 from kvstore.cli.files.import_rules import IMPORT_RULES
+from kvstore.cli.ignored_options import CLIENT_OPTIONS, report_ignored, report_ignored_output
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.progress import progress
@@ -182,6 +183,10 @@ def _import(options: Options, args: Namespace) -> int | None:
         raise ConfigurationError(
             f"{_REDIS_OPTIONS} need a redis:// URL; for a file, use --key 'PREFIX{{key}}'"
         )
+    if args.dry_run:
+        report_ignored(args, CLIENT_OPTIONS, "--dry-run calls no cluster")
+        if args.typed_options.get("--output") == "table":
+            report_ignored_output(args, "--dry-run prints JSON Lines")
     _import_file(options, args)
     return None
 
@@ -196,6 +201,7 @@ def _import_redis(options: Options, args: Namespace) -> int:
             raise ConfigurationError(f"--{name} is for files; Redis takes {_REDIS_OPTIONS}")
     if args.quotes is not None or args.strips_spaces is not None or not args.header:
         raise ConfigurationError(f"options of CSV are for files; Redis takes {_REDIS_OPTIONS}")
+    report_ignored(args, ["--allow-empty"], "it is for files")
     if args.verify and args.overwrite:
         raise ConfigurationError("--verify writes nothing; give either it or --overwrite")
     if args.prefix == b"":
@@ -277,6 +283,7 @@ def _export(options: Options, args: Namespace) -> None:
     took, seconds = describe_speed(count, time.monotonic() - started_s)
     line = f"exported {counted(count, 'records')} {took}"
     if is_standard_output(file):
+        report_ignored_output(args, "standard output gets the rows, whose format --format sets")
         print_message(line)
     else:
         with reporting_applied_write():

@@ -7,13 +7,14 @@ import re
 import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.cli.backups.backup import parse_location
+from kvstore.cli.ignored_options import CONNECTION_OPTIONS, report_ignored
 from kvstore.cli.local_cluster import is_refused_locally
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress, status_updates
@@ -71,6 +72,7 @@ def records_at(options: Options, args: Namespace, keys: Sequence[bytes]) -> dict
             "--backup needs --at, which excludes --consistency, --max-staleness, --token and"
             " --receipt"
         )
+    report_ignored(args, ["--max-staleness"], "--at reads from the backup")
     with open_past(options, args, Selection.of_keys(keys), args.at) as (past, _), reading(past):
         return past.records_at(keys, args.at)
 
@@ -107,7 +109,7 @@ def open_past(
         if isinstance(head, Head):
             is_behind = until_ms is None or until_ms > head.confirmed_ms
             if not named or (is_behind and (head.owner or options.endpoints)):
-                cluster_id, revisions = _ask_cluster(options, keys)
+                cluster_id, revisions = _ask_cluster(options, args, keys)
                 is_foreign = cluster_id not in ("", head.cluster_id)
             if is_foreign:
                 problem = f"{store.root} is the continuous backup of another cluster"
@@ -138,7 +140,9 @@ def _wait(store: Store, now_ms: int, revisions: Mapping[int, int] | None) -> boo
         return wait_for_present(store, now_ms, revisions, wait_s_max, show)
 
 
-def _ask_cluster(options: Options, keys: Selection) -> tuple[str, Mapping[int, int] | None]:
+def _ask_cluster(
+    options: Options, args: Namespace, keys: Selection
+) -> tuple[str, Mapping[int, int] | None]:
     """Returns the cluster's id and its partitions' revisions, as far as the cluster tells them."""
     cluster_id = ""
 
@@ -150,7 +154,11 @@ def _ask_cluster(options: Options, keys: Selection) -> tuple[str, Mapping[int, i
         return await ChangedKeys(client, keys.prefix).current_revisions()
 
     revisions, brief = None, replace(options, timeout_s=options.timeout_s or _ASK_CLUSTER_S)
-    with suppress(KVStoreError):
+    try:
         if not all(map(is_refused_locally, split_list(brief.find_endpoints()))):
             revisions = brief.run(ask)
+    except ConfigurationError as problem:
+        report_ignored(args, CONNECTION_OPTIONS, str(problem))
+    except KVStoreError:
+        pass  # the backup can be read without the cluster
     return cluster_id, revisions

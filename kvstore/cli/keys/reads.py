@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.cli.exits import ExitCode, report_missing_key
 from kvstore.cli.history.commands import add_backup_option
+from kvstore.cli.ignored_options import report_ignored_output
 from kvstore.cli.keys.receipts import (
     ReceiptCollector,
     add_read_options,
@@ -120,6 +121,8 @@ def add_exists(parser: Parser) -> None:
 
 
 def _exists(options: Options, args: Namespace) -> int:
+    if args.quiet:
+        report_ignored_output(args, "--quiet prints nothing")
     found = options.run(lambda client: client.get_many(args.keys))
     results = [] if args.quiet else [(key, key in found) for key in args.keys]
     if options.output is Output.TABLE and results:

@@ -9,6 +9,7 @@ from typing import Final, get_args
 
 from kvstore.cli.commands import COMMANDS, parser_of
 from kvstore.cli.exits import ExitCode
+from kvstore.cli.ignored_options import report_ignored
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import ReceiptCollector, add_receipt_option
 from kvstore.cli.keys.writes import command_name, operation_of
@@ -43,6 +44,7 @@ _UNSUPPORTED_OPTIONS: Final = {
     "return_previous": "add a 'get' before it",
     "stdin": "give the value itself",
     **dict.fromkeys(("consistency", "max_staleness", "token"), "it reads linearizably"),
+    **dict.fromkeys(("at", "backup"), "it reads the present; run kvstore get on its own"),
     **dict.fromkeys(("receipt", *SHARED_DESTS), "give it to txn itself"),
 }
 """Options that operations of a transaction do not support, and the alternative."""
@@ -99,6 +101,8 @@ def _txn(options: Options, args: Namespace) -> int:
     conditions, then, otherwise = (getattr(args, name) for name in ("if", "then", "else"))
     if not (conditions or then or otherwise):
         raise ConfigurationError("a transaction needs --if, --then or --else")
+    if not conditions:
+        report_ignored(args, ["--else"], "without --if, no condition can fail")
     compare = [_parse_condition(each) for each in conditions]
     branches = (
         [_parse_operation("then", each) for each in then],
@@ -165,6 +169,7 @@ def _parse_operation(option: str, text: str) -> Operation:
         if name != "get":
             operation: Operation = operation_of(args)
             return operation
+        report_ignored(args, args.typed_options, "a transaction reads linearizably")
         if len(args.keys) > 1:
             raise ConfigurationError("get takes one key here")
         return Get(args.keys[0])

@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output, write_rows
 from kvstore.cli.parser import Parser, bounded, duration, integer, number
 from kvstore.cli.progress import progress
-from kvstore.console.printing import counted, print_message, write_json, write_line, write_table
+from kvstore.console.printing import (
+    counted,
+    print_message,
+    reporting_applied_write,
+    write_json,
+    write_line,
+    write_table,
+)
 from kvstore.errors import ConfigurationError
 from kvstore.parsing.values import parse_size
 
@@ -31,8 +38,6 @@ def add_put(parser: Parser) -> None:
       kvstore bench put
       kvstore bench put --callers 1024 --seconds 30 --value-bytes 1KiB --output json
       kvstore bench put --rate 2000 --plot put.svg
-
-    All benchmarks use the keys bench/00000000 and so on.
 
     JSON: {"workload", "processes", "callers", "rate", "seconds", "operations",
     "operations_per_second", "failures", "overdue", "p50_ms", "p90_ms", "p99_ms", "p99.9_ms",
@@ -137,7 +142,8 @@ def _add_load_options(
     add("--callers", metavar="N", type=integer(1, 65_536), default=callers, help=text)
     text = "Number of client processes."
     add("--processes", metavar="N", type=integer(1, 256), default=processes, help=text)
-    add("--keys", metavar="N", type=integer(1, 10_000_000), default=10_000, help="Number of keys.")
+    text = "Number of keys. They are bench/00000000 and so on, and are overwritten."
+    add("--keys", metavar="N", type=integer(1, 10_000_000), default=10_000, help=text)
     text = "Size of a value, such as 1KiB."
     add("--value-bytes", metavar="SIZE", type=byte_size(0, 16 << 20), default=256, help=text)
     text = "How long to measure."
@@ -182,21 +188,27 @@ def _bench(options: Options, args: Namespace) -> None:
     outcome = options.run(lambda client: _run_load(options, client, plan))
     for kind, count in outcome.failures.items():
         print_message(f"{count} operations failed with {kind}")
-    _report(options.output, plan, outcome)
-    if args.plot is not None:
-        from kvstore.proof.bench.plot import plot  # noqa: PLC0415 - only where one is drawn
+    try:
+        with reporting_applied_write():
+            _report(options.output, plan, outcome)
+    finally:
+        if args.plot is not None:
+            _draw(args.plot, plan, outcome)
 
-        title = (
-            f"{workload.name}: {outcome.operations_per_s:,.0f} operations/s,"
-            f" {_describe_callers(plan)}"
-        )
-        note = (
-            f"{plan.value_bytes}-byte values, {counted(plan.keys, 'keys')}, seed {plan.seed};"
-            f" latency"
-        )
-        args.plot.write_text(
-            plot(title, f"{note} {_describe_latency_start(plan)}", outcome), encoding="utf-8"
-        )
+
+def _draw(file: Path, plan: LoadPlan, outcome: LoadResult) -> None:
+    from kvstore.proof.bench.plot import plot  # noqa: PLC0415 - only where one is drawn
+
+    title = (
+        f"{plan.workload.name}: {outcome.operations_per_s:,.0f} operations/s,"
+        f" {_describe_callers(plan)}"
+    )
+    note = (
+        f"{plan.value_bytes}-byte values, {counted(plan.keys, 'keys')}, seed {plan.seed}; latency"
+    )
+    file.write_text(
+        plot(title, f"{note} {_describe_latency_start(plan)}", outcome), encoding="utf-8"
+    )
 
 
 async def _run_load(options: Options, client: AsyncClient, plan: LoadPlan) -> LoadResult:
@@ -206,6 +218,7 @@ async def _run_load(options: Options, client: AsyncClient, plan: LoadPlan) -> Lo
     from kvstore.proof.bench.processes import run_processes  # noqa: PLC0415
 
     await client.cluster_map()  # fail early if the cluster is unreachable
+    print_message("using the keys under bench/, which are overwritten, and stay afterwards")
     if plan.workload.needs_preload:
         print_message(f"putting {counted(plan.keys, 'keys')} first")
         await preload_keys(client, plan)

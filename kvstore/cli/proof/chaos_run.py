@@ -22,7 +22,7 @@ import uvloop
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output, as_record
 from kvstore.cli.proof.verify import JUDGE_S_MAX, exit_code_of_verdict, judge_run, print_checks
-from kvstore.console.printing import print_message, write_json, write_line
+from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.watchdog import Watchdog
 from kvstore.proof.chaos import NetworkKind
@@ -80,8 +80,9 @@ def run_chaos(args: Namespace, options: Options) -> int:
         return ExitCode.INTERRUPTED
     print_message("judging the history")
     report, _ = judge_run(folder, JUDGE_S_MAX, None)
-    _print_summary(plan, outcome, report, options.output)
     code = exit_code_of_verdict(report.judgement)
+    with reporting_applied_write(is_success=code is ExitCode.DONE and not outcome.interrupted):
+        _print_summary(plan, outcome, report, options.output)
     has_failed = code in (ExitCode.NO, ExitCode.UNAVAILABLE)
     return ExitCode.INTERRUPTED if outcome.interrupted and not has_failed else code
 
@@ -170,7 +171,7 @@ def describe_omissions(
 
 
 def _typed(args: Namespace, option: str) -> bool:
-    return any(word.partition("=")[0] == f"--{option}" for word in args.typed_words)
+    return f"--{option}" in args.typed_options
 
 
 def reproduce_command(

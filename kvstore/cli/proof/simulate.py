@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.exits import ExitCode
+from kvstore.cli.ignored_options import report_ignored
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, integer
 from kvstore.cli.progress import progress
@@ -84,6 +85,8 @@ def _simulate(options: Options, args: Namespace) -> int:
     from kvstore.proof.simulation.faults import profile_named  # noqa: PLC0415
 
     profile_named(args.profile)
+    if args.seed is not None:
+        report_ignored(args, ["--seeds", "--from", "--jobs"], "--seed runs only one seed")
     first, count = (getattr(args, "from"), args.seeds) if args.seed is None else (args.seed, 1)
     tasks = [campaign.Task(seed, args.profile) for seed in range(first, first + count)]
     totals, interrupted = campaign.CampaignTotals(), False

@@ -19,10 +19,10 @@ from kvstore.cli.standby.overwrite import confirm_overwrite
 from kvstore.client import AsyncClient
 from kvstore.client.admin.read_only import read_only_prefixes
 from kvstore.codec.text import to_json
-from kvstore.console.printing import counted, print_message, shortened
+from kvstore.console.printing import OutputLost, counted, print_message, shortened
 from kvstore.datatools.mirror.compare import compare
 from kvstore.datatools.mirror.mirror import Mirror, MirrorStatus
-from kvstore.errors import Unavailable
+from kvstore.errors import OutcomeUnknown, Unavailable
 from kvstore.metrics.services import MirrorMetrics
 
 _POLL_S: Final = 0.1
@@ -89,8 +89,13 @@ def _print_status(status: MirrorStatus, options: Options) -> None:
     lag_s = None if status.lag_s is None else round(status.lag_s, 3)
     lag = "unknown" if lag_s is None else f"{lag_s:.1f} s"
     result = {"phase": status.phase.value, "changes": status.changes, "lag_s": lag_s}
-    options.show(result, f"{status.phase}: {status.changes} changes applied, lag {lag}")
-    sys.stdout.flush()
+    try:
+        options.show(result, f"{status.phase}: {status.changes} changes applied, lag {lag}")
+        sys.stdout.flush()
+    except OutputLost as lost:
+        raise OutcomeUnknown(
+            f"the mirror has stopped, because standard output could not be written: {lost}"
+        ) from lost
 
 
 async def verify_mirror(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import Final
 
+from kvstore.cli.ignored_options import report_ignored
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser, duration
 from kvstore.errors import ConfigurationError
@@ -184,6 +185,10 @@ def _mirror(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--verify changes nothing, so it excludes --overwrite")
     if args.verify and args.read_only:
         raise ConfigurationError("--verify changes nothing, so it excludes --read-only")
+    if args.verify:
+        report_ignored(args, ["--interval", "--metrics-listen"], "--verify compares only once")
+    else:
+        report_ignored(args, ["--wait"], "it is for --verify")
     job = mirror_jobs.verify_mirror if args.verify else mirror_jobs.run_mirror
     return options.run_bulk(lambda source: job(source, target, options, args))
 

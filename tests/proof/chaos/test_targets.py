@@ -136,8 +136,7 @@ def test_an_invalid_command_line_fails_in_one_sentence_before_anything_is_create
     ],
 )
 def test_an_option_without_effect_is_named(words, start):
-    args = parser_of("chaos").read(words := ("--faults", "none", *words))
-    args.typed_words = words
+    args = parser_of("chaos").read(("--faults", "none", *words))
     (sentence,) = describe_omissions(args, choose_target(args, Options()), ())
     assert sentence.startswith(start)
 

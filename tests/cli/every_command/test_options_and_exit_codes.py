@@ -1,0 +1,300 @@
+"""Every option of every command has an effect or is reported, and every exit code says what was
+applied. The cases come from the parser, so a new command or option is tested at once."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from argparse import Action, Namespace
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TextIO
+
+import pytest
+
+from kvstore import AsyncClient, LocalCluster
+from kvstore.cli.commands import COMMANDS, is_group, parser_of
+from kvstore.cli.keys import transaction
+from kvstore.cli.parser import Parser
+from kvstore.console import printing
+from kvstore.errors import ConfigurationError
+from kvstore.local.health import HealthProbe
+from tests.cli.every_command import scenarios
+from tests.cli.every_command.scenarios import Scenario
+from tests.cli.every_command.site import Seen, Site
+
+pytestmark = pytest.mark.process
+
+UNUSABLE = "unusable"
+"""Neither an address nor a file, so a command that heeds it must complain."""
+TIMEOUT_S = 33.5
+SHARED = {
+    **dict.fromkeys(("--endpoints", "--tls-ca", "--tls-cert", "--tls-key"), UNUSABLE),
+    "--token-file": UNUSABLE,
+    "--timeout": str(TIMEOUT_S),
+}
+
+
+def for_each(some: tuple[Scenario, ...]) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize("scenario", some, ids=lambda each: each.line[:40])
+
+
+def options_of(command: str) -> Iterator[tuple[Action, list[str]]]:
+    """Yields each option of a command, with words that give it a valid value."""
+    parser = parser_of(command)
+    for action in parser._actions:
+        name = action.option_strings[-1] if action.option_strings else "--help"
+        if name == "--help":
+            continue
+        if action.nargs == 0:
+            yield action, [name]
+            continue
+        for value in (*map(str, action.choices or ()), "7", "7s", "1"):
+            with suppress(ConfigurationError):
+                parser.convert_option(name, value, name)
+                break
+        else:
+            pytest.fail(f"no sample value fits {name}")
+        yield action, [name, value]
+
+
+@contextmanager
+def ending_at_use(action: Action) -> Iterator[None]:
+    """Ends a command when it reads the value of an option."""
+    read = Parser.read
+
+    class Watched(Namespace):
+        def __getattribute__(self, name: str) -> object:
+            if name == action.dest:
+                raise Seen
+            return super().__getattribute__(name)
+
+    def read_and_watch(parser: Parser, words: list[str]) -> Namespace:
+        args = read(parser, words)
+        return Watched(**vars(args)) if action.option_strings[-1] in args.typed_options else args
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Parser, "read", read_and_watch)
+        yield
+
+
+@contextmanager
+def ending_at_timeout() -> Iterator[None]:
+    """Ends a command when it passes TIMEOUT_S on."""
+
+    def watched(original):
+        def call(*arguments, **named):
+            if TIMEOUT_S in (*arguments, *named.values()):
+                raise Seen
+            return original(*arguments, **named)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(AsyncClient, "__init__", watched(AsyncClient.__init__))
+        patch.setattr(HealthProbe, "is_serving", watched(HealthProbe.is_serving))
+        patch.setattr("kvstore.cli.proof.verify._judge", watched(lambda *_: pytest.fail("lost")))
+        yield
+
+
+def is_noticed(site: Site, name: str, words: list[str], typed: str = "count") -> bool:
+    """Returns whether the command uses or refuses the option `name`, or reports ignoring it."""
+    report = re.compile(f"ignoring [^:]*{name}")
+    result = site.run(words, until=lambda text: bool(report.search(text)), typed=typed)
+    return result.code in (None, 2) or (result.code == 5 and UNUSABLE in result.text)
+
+
+def test_every_command_has_a_scenario() -> None:
+    commands = {name for name in COMMANDS if not is_group(name)}
+    assert commands - {each.command for each in scenarios.ALL} == {"serve"}
+
+
+@for_each(scenarios.READS)
+def test_a_scenario_works_without_further_options(site: Site, scenario: Scenario) -> None:
+    """Otherwise its error would count as the refusal of every option."""
+    with site.prepared_for(scenario):
+        result = site.run(site.words(scenario.line))
+    assert result.code == scenario.code, result.text
+
+
+@for_each(scenarios.ALL)
+def test_every_option_is_used_or_reported(site: Site, scenario: Scenario) -> None:
+    ignored = []
+    with site.prepared_for(scenario):
+        for action, option in options_of(scenario.command):
+            name = option[0]
+            if name in (*scenario.line.split(), *scenario.moot, "--output"):
+                continue
+            if name in SHARED:
+                option[1] = SHARED[name]
+            if scenario.command == "chaos":
+                site.choose_new_name()  # for an empty folder
+            line = site.words(scenario.line)
+            places = {"after the name": ([*line, *option], "count")}
+            if scenario.command != "chaos" or name != "--timeout":
+                places["in the shell"] = (["shell"], shlex.join([*line, *option]))
+            if name in SHARED:
+                places["before the name"] = ([*option, *line], "count")
+            if name == "--endpoints":
+                places["of the shell"] = (["shell", *option], shlex.join(line))
+            with ending_at_timeout() if name in SHARED else ending_at_use(action):
+                ignored += [
+                    f"{name} {place}"
+                    for place, (words, typed) in places.items()
+                    if not is_noticed(site, name, words, typed)
+                ]
+    assert ignored == []
+
+
+@pytest.mark.parametrize(("output", "mark"), [("json", r'(?m)^\{"'), ("table", "─")])
+@for_each(scenarios.ALL)
+def test_every_command_prints_the_format_or_says_that_it_cannot(
+    site: Site, scenario: Scenario, output: str, mark: str
+) -> None:
+    if scenario.code == 6:
+        pytest.skip("a failed condition has no result")
+    enough = re.compile(f"{mark}|ignoring --output")
+    with site.prepared_for(scenario):
+        words = ["--output", output, *site.words(scenario.line)]
+        result = site.run(words, until=lambda text: bool(enough.search(text)))
+    assert result.code is None, result.text
+
+
+@pytest.mark.parametrize(
+    "line", ["get k", "put k v", "delete k", "increment k", "append k v", "touch k --ttl 1"]
+)
+def test_every_option_within_a_transaction_changes_the_operation_or_is_reported(
+    line: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert len(transaction._OPERATIONS) == 6
+    plain = transaction._parse_operation("then", line)
+    for _action, option in options_of(line.split(maxsplit=1)[0]):
+        with suppress(ConfigurationError):
+            changed = transaction._parse_operation("then", f"{line} {shlex.join(option)}")
+            assert changed != plain or option[0] in capsys.readouterr().err, option
+
+
+@pytest.mark.parametrize("name", ["--tls-ca", "--tls-cert", "--tls-key"])
+def test_a_node_does_not_start_without_the_tls_files_before_its_name(site: Site, name: str) -> None:
+    result = site.run([name, "file", "serve"])
+    assert (result.code, "put it after serve" in result.text) == (2, True)
+
+
+def test_a_node_reports_the_other_options_before_its_name(site: Site) -> None:
+    assert (
+        "ignoring --endpoints, --timeout: "
+        in site.run(["--endpoints", "a:1", "--timeout", "5", "serve"]).text
+    )
+
+
+@pytest.mark.parametrize("line", ["--endpoints {n1} chaos", "shell --endpoints {n1}"])
+def test_chaos_uses_the_endpoints_that_are_typed_elsewhere(
+    site: Site, monkeypatch: pytest.MonkeyPatch, line: str
+) -> None:
+    found = []
+    monkeypatch.setattr("kvstore.cli.proof.chaos_run.run_chaos", lambda args, _: found.append(args))
+    site.run(site.words(line), typed="chaos")
+    assert [each.endpoints for each in found] == site.words("{n1}")
+
+
+def test_a_local_command_refuses_the_endpoints_of_another_cluster(site: Site) -> None:
+    down = "local down --delete-data --data-dir {folder} --endpoints {standby}"
+    assert site.run(site.words(down)).code == 2
+    assert site.run(site.words("local status --data-dir {folder} --endpoints {n1}")).code == 0
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "delete-range --prefix other/ --prefix k",
+        "put k 2 --if-value 0 --if-value 1",
+        "txn --then 'delete k --if-value 0 --if-value 1'",
+        "recover --lost n1 --lost n2",
+    ],
+)
+def test_a_second_value_is_refused_if_the_first_selects_or_guards_data(
+    site: Site, line: str
+) -> None:
+    site.run(["put", "k", "1"])
+    result = site.run(site.words(line))
+    assert (result.code, "is given twice" in result.text) == (2, True)
+    assert site.run(["get", "k"]).text == "1"
+
+
+@pytest.mark.parametrize(
+    ("line", "report"),
+    [
+        ("--timeout 1 count --timeout 30", "--timeout 1: --timeout 30 replaces it"),
+        ("import rows.csv --dry-run --quotes --no-quotes", "--quotes: --no-quotes replaces it"),
+        ("exists k --quiet --output json", "--output: --quiet prints nothing"),
+        ("certs create for-users --users ada --hosts a", "--hosts: only"),
+        ("txn --then 'get k' --else 'get k'", "--else: without --if"),
+    ],
+)
+def test_a_harmless_option_without_effect_is_reported(site: Site, line: str, report: str) -> None:
+    site.run(["put", "k", "1"])
+    result = site.run(site.words(line))
+    assert (result.code, f"ignoring {report}" in result.text) == (0, True), result.text
+
+
+def test_a_command_of_the_shell_may_name_other_endpoints(site: Site) -> None:
+    typed = site.fill("count --prefix none/ --endpoints {standby}")
+    assert site.run(site.words("shell --endpoints {n1}"), typed=typed) == (0, "0\n")
+
+
+# --- exit codes
+
+
+@pytest.fixture
+def full() -> Iterator[TextIO]:
+    """Standard output on a full disk."""
+    if not Path("/dev/full").exists():
+        pytest.skip("there is no device that is always full")
+    with printing._text_stream(printing._RawStdout("/dev/full", "wb"), None) as stream:
+        yield stream
+
+
+def shown(site: Site, line: str) -> str:
+    return site.run([*site.words(line), "--output", "json"]).text
+
+
+@for_each(scenarios.WRITES)
+def test_the_exit_code_says_what_was_applied_if_the_output_is_lost(
+    site: Site, scenario: Scenario, full: TextIO
+) -> None:
+    with site.prepared_for(scenario):
+        result = site.run(["--output", "json", *site.words(scenario.line)], output=full)
+        has_result = "ignoring --output" not in result.text
+        assert result.code == (scenario.code or (8 if has_result else 0)), result.text
+        assert ("kvstore: done, but" in result.text) == (result.code == 8)
+        command, expected = scenario.proof
+        assert site.fill(expected) in shown(site, command)
+
+
+@for_each(scenarios.NEW_TOKENS)
+def test_a_token_that_cannot_be_written_changes_no_token(
+    site: Site, scenario: Scenario, full: TextIO
+) -> None:
+    with site.prepared_for(scenario):
+        users = shown(site, "user list")
+        assert site.run(site.words(scenario.line), output=full).code == 2
+        assert shown(site, "user list") == users
+
+
+def test_a_mirror_whose_output_is_lost_does_not_claim_to_be_done(site: Site, full: TextIO) -> None:
+    mirror = "mirror --to {standby} --prefix lost/"
+    assert site.run(site.words(mirror), output=full).code == 4
+
+
+def test_a_recovery_whose_output_is_lost_leaves_no_node_frozen(site: Site, full: TextIO) -> None:
+    with LocalCluster(2, partitions=1, replicas=2) as cluster:
+        cluster.kill("n2")
+        at_n1 = ["--endpoints", cluster.addresses["n1"]]
+        result = site.run(["recover", "--lost", "n2", "--yes", *at_n1], output=full)
+        assert (result.code, "nodes that stay: n1" in result.text) == (8, True)
+        assert site.run(["put", "k", "1", *at_n1]).code == 0
+
+
+def test_a_benchmark_first_names_the_keys_that_it_overwrites(site: Site) -> None:
+    assert "under bench/" in site.run(["bench", "get"], until=lambda text: "\n" in text).text
