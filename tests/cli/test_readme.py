@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from tests.support.surroundings import settings_of_another_cluster
 
 pytestmark = pytest.mark.process
 
@@ -54,12 +57,20 @@ def examples(block: str) -> Iterator[tuple[str, str]]:
         yield line, output
 
 
+def start_cluster(environment: dict[str, str], folder: Path) -> None:
+    """Starts the local cluster, and changes `environment` as the command advises."""
+    printed = run(f"{_UP} --base-port 0 2>&1", environment, folder)
+    advice = re.findall(r"for other commands: (.*)", printed)
+    variables = run("\n".join([*advice, "env -0"]), environment, folder).split("\0")[:-1]
+    environment.clear()
+    environment.update(each.split("=", 1) for each in variables)
+
+
 def run_console_block(block: str, environment: dict[str, str], folder: Path) -> None:
     """Runs the commands of a console block, and compares their output with the README."""
     for line, expected in examples(block):
         if line.startswith(_UP):
-            up = line.replace(_UP, f"{_UP} --base-port 0")
-            environment["KVSTORE_ENDPOINTS"] = run(up, environment, folder).strip()
+            start_cluster(environment, folder)
             continue
         printed = run(line, environment, folder)
         if expected:
@@ -67,12 +78,16 @@ def run_console_block(block: str, environment: dict[str, str], folder: Path) -> 
             assert printed.rstrip("\n") == expected.rstrip("\n"), line
 
 
-def run_python_block(block: str, environment: dict[str, str], folder: Path) -> None:
-    """Runs a test with pytest. Runs a program, and compares what it prints with its comments."""
-    if block.startswith("def test_"):
-        (folder / "test_orders.py").write_text(block)
-        assert " 1 passed" in run("pytest test_orders.py", environment, folder)
-        return
+def run_test(block: str, environment: dict[str, str], folder: Path) -> None:
+    """Runs a test beside the checkout's settings, with only the plugin that the README installs."""
+    shutil.copy(ROOT / "pyproject.toml", folder)
+    (folder / "test_orders.py").write_text(block)
+    plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "kvstore.testing.plugin"}
+    assert "1 passed" in run("pytest test_orders.py", environment | plugins, folder)
+
+
+def run_program(block: str, environment: dict[str, str], folder: Path) -> None:
+    """Runs a program, and compares what it prints with its comments."""
     assert _ENDPOINTS in block
     (folder / "program.py").write_text(block.replace(_ENDPOINTS, environment["KVSTORE_ENDPOINTS"]))
     printed = run("python -W error program.py", environment, folder)
@@ -81,14 +96,22 @@ def run_python_block(block: str, environment: dict[str, str], folder: Path) -> N
 
 def follow_readme(environment: dict[str, str], folder: Path) -> None:
     """Runs the blocks in `folder`, in order, and with no cluster but those that they start."""
+    of_new_terminal = dict(environment)
     for kind, block in BLOCKS:
-        (run_console_block if kind == "console" else run_python_block)(block, environment, folder)
+        if kind == "console":
+            run_console_block(block, environment, folder)
+        elif block.startswith("def test_"):
+            run_test(block, of_new_terminal, folder)
+        else:
+            run_program(block, environment, folder)
 
 
 @pytest.mark.smoke
 def test_the_readme_works_from_top_to_bottom(environment: dict[str, str], tmp_path: Path) -> None:
     assert [kind for kind, _block in BLOCKS].count("python") == 2
-    follow_readme(environment, tmp_path)
+    with settings_of_another_cluster(tmp_path) as variables:
+        environment |= variables
+        follow_readme(environment, tmp_path)
 
 
 def test_the_readme_can_be_read_in_a_few_minutes() -> None:

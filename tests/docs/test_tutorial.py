@@ -1,4 +1,5 @@
-"""The tutorial's commands and its program do what it shows, on free ports."""
+"""The tutorial's commands and its program do what it shows, on free ports, and for a user who
+has the settings of another cluster."""
 
 from __future__ import annotations
 
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.console import ROOT, Operator
+from tests.support.surroundings import settings_of_another_cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -21,7 +23,8 @@ CHAOS = "Let kvstore test itself"
 def follow_with_a_cluster(operator: Operator) -> None:
     (program,) = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / PAGE).read_text(), re.DOTALL)
     (start,) = operator.unread["Start a cluster"]
-    up = "export KVSTORE_ENDPOINTS=$(kvstore local up --base-port 0 --partitions 4)"
+    advice = "kvstore local up --base-port 0 --partitions 4 2>&1 | sed -n 's/.*commands: //p'"
+    up = f'eval "$({advice})"'
     operator.unread["Start a cluster"] = [start.replace("kvstore local up", up)]
     before, outage, *after = operator.unread["Kill a node"]
     operator.unread["Kill a node"] = [before, outage.replace(" ||", " --timeout 1 ||"), *after]
@@ -47,8 +50,12 @@ def follow_with_a_cluster(operator: Operator) -> None:
 
 @pytest.mark.parametrize("part", ["cluster", "chaos"])
 def test_the_tutorial_works_as_documented(part: str, tmp_path: Path) -> None:
-    with closing(Operator(PAGE, tmp_path)) as operator:
-        operator.type(f"export XDG_STATE_HOME={shlex.quote(str(tmp_path))}")
+    with (
+        settings_of_another_cluster(tmp_path) as variables,
+        closing(Operator(PAGE, tmp_path)) as operator,
+    ):
+        variables["XDG_STATE_HOME"] = str(tmp_path)
+        operator.type(shlex.join(["export", *map("=".join, variables.items())]))
         if part == "cluster":
             follow_with_a_cluster(operator)
         else:

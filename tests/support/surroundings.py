@@ -38,9 +38,9 @@ def hide_client_settings() -> None:
 
 
 @contextmanager
-def settings_of_another_cluster(folder: Path) -> Iterator[None]:
+def settings_of_another_cluster(folder: Path) -> Iterator[dict[str, str]]:
     """Puts the settings of a secure cluster into the environment, and into a config file in
-    `folder`. Fails if anything connects to that cluster."""
+    `folder`. Yields those variables. Fails if anything connects to that cluster."""
     from kvstore.security.certificates import create_certificates
 
     certs = folder / "other-certs"
@@ -58,7 +58,8 @@ def settings_of_another_cluster(folder: Path) -> Iterator[None]:
         file = Path(default_config_path())
         file.parent.mkdir(parents=True)
         file.write_text("".join(f'{name} = "{value}"\n' for name, value in settings.items()))
-        for name, value in settings.items():
-            patch.setenv(f"KVSTORE_{name.upper()}", str(value))
-        yield
+        variables = {f"KVSTORE_{name.upper()}": str(value) for name, value in settings.items()}
+        for name, value in variables.items():
+            patch.setenv(name, value)
+        yield variables | {"XDG_CONFIG_HOME": os.environ["XDG_CONFIG_HOME"]}
         assert not select.select([other], [], [], 0)[0], "something has called the other cluster"
