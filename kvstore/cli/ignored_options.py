@@ -30,7 +30,7 @@ _IGNORED: Final = {
 }
 """The shared options that a command or a group never uses, and the reason."""
 _WITHOUT_RESULT: Final = (
-    *("redis", "http", "lock", "health", "certs create", "local logs", "local down"),
+    *("redis", "http", "health", "certs create", "local logs", "local down"),
     *("local kill", "local stop", "local pause", "local resume", "local start", "local restart"),
     "local remove",
 )

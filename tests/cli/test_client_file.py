@@ -93,3 +93,9 @@ def test_a_value_of_another_type_is_refused(file: Path, command: Command, line: 
 def test_a_key_can_be_given_for_a_certificate_from_a_weaker_source() -> None:
     weaker = Options(tls_cert="a.pem", tls_key="old.key")
     assert Options(tls_key="a.key").with_defaults(weaker).cert_and_key == ("a.pem", "a.key")
+
+
+def test_a_certificate_takes_the_key_of_a_weaker_source_unless_that_is_for_another() -> None:
+    given = Options(tls_cert="a.pem")
+    assert given.with_defaults(Options(tls_key="a.key")).tls_key == "a.key"
+    assert given.with_defaults(Options(tls_cert="old.pem", tls_key="old.key")).tls_key is None

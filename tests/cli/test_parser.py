@@ -46,7 +46,13 @@ DEFAULTS = {"words": ["a"], "lines": None, "follow": False, "tag": [], "kind": N
 def test_options_may_appear_anywhere_and_take_any_value(
     parser: Parser, line: str, changes: dict[str, object]
 ) -> None:
-    assert parser.read(line.split()) == Namespace(**{**DEFAULTS, **changes})
+    args = parser.read(line.split())
+    del args.typed_options
+    assert args == Namespace(**{**DEFAULTS, **changes})
+
+
+def test_the_typed_options_are_listed_by_their_long_names(parser: Parser) -> None:
+    assert parser.read(["a", "-fn", "5"]).typed_options == {"--follow": None, "--lines": "5"}
 
 
 @pytest.mark.parametrize(

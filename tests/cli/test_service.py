@@ -40,7 +40,7 @@ async def metrics(address):
 
 
 async def test_a_service_serves_its_metrics_and_a_probe(address):
-    async with as_service(address, copying):
+    async with as_service(address, copying, {}):
         assert await page(address, "/healthz") == "alive\n"
         found = await metrics(address)
         assert found["kvstore_mirror_changes_total"] == 7
@@ -51,20 +51,20 @@ async def test_a_service_serves_its_metrics_and_a_probe(address):
 
 
 async def test_an_unknown_lag_grows_from_the_start(address):
-    async with as_service(address, copying):
+    async with as_service(address, copying, {}):
         lags = [(await metrics(address))["kvstore_mirror_lag_seconds"] for _ in range(2)]
     assert 0 < lags[0] < lags[1]
 
 
 async def test_an_address_needs_a_port():
     with pytest.raises(ConfigurationError, match="HOST:PORT"):
-        async with as_service("9121", copying):
+        async with as_service("9121", copying, {}):
             pass
 
 
 async def test_sigterm_ends_a_service_after_its_cleanup_even_if_it_is_sent_twice():
     cleaned = False
-    async with as_service(None, copying):
+    async with as_service(None, copying, {}):
         try:
             signal.raise_signal(signal.SIGTERM)
             await asyncio.Event().wait()
@@ -77,7 +77,7 @@ async def test_sigterm_ends_a_service_after_its_cleanup_even_if_it_is_sent_twice
 
 async def test_another_cancellation_passes_through_a_service():
     with pytest.raises(TimeoutError):
-        async with asyncio.timeout(0), as_service(None, copying):
+        async with asyncio.timeout(0), as_service(None, copying, {}):
             await asyncio.Event().wait()
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 

@@ -62,9 +62,10 @@ def run_fast_path(argv: Sequence[str]) -> int:
     shared = read_shared_options(
         {name: options[name] for name in SHARED_OPTIONS if name in options}
     )
-    if _has_ignored_option(command, arguments, options):
-        raise NeedsFullClient("the full CLI reports ignored options")
+    has_format = options.get("output", "simple") != "simple"
     if command == "health":
+        if has_format or "token-file" in options or (arguments and "endpoints" in options):
+            raise NeedsFullClient("the full CLI reports ignored options")
         address = arguments[0] if arguments else shared["endpoints"].split(",")[0].strip()
         return _health(seed_nodes_of(shared | {"endpoints": address}), address)
     keys = [os.fsencode(each) for each in (arguments[:1] if command == "put" else arguments)]
@@ -74,7 +75,10 @@ def run_fast_path(argv: Sequence[str]) -> int:
     if command == "get":
         return _get(seeds, keys, in_json=in_json)
     if command == "exists":
-        return _exists(seeds, keys, in_json=in_json, is_quiet="quiet" in options)
+        code = _exists(seeds, keys, in_json=in_json, is_quiet="quiet" in options)
+        if has_format and "quiet" in options:
+            print_message("ignoring --output: --quiet prints nothing")
+        return code
     change = _build_write(PUT if command == "put" else DELETE, options)
     if command == "put":
         value = options.get("value") or arguments[1]
@@ -118,12 +122,6 @@ def _parse_argv(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
         if words and len(words) - 1 + ("value" in options) in _COMMANDS[words[0]][0]:
             return words, options
     raise NeedsFullClient("it is another command")
-
-
-def _has_ignored_option(command: str, arguments: Sequence[str], options: dict[str, str]) -> bool:
-    if command != "health":
-        return "quiet" in options and "output" in options
-    return bool(options.keys() & {"output", "token-file"} or (arguments and "endpoints" in options))
 
 
 def _health(seeds: SeedNodes, address: str) -> int:

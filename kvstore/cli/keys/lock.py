@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.exits import ExitCode
+from kvstore.cli.ignored_options import report_ignored_output
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser, argument_bytes, duration
 from kvstore.console.mistakes import warn
@@ -75,6 +76,7 @@ def _lock(options: Options, args: Namespace) -> int:
             f"kvstore takes the options after {args.command[0]} for itself; put its own options"
             f" first, and then -- {args.command[0]}"
         )
+    report_ignored_output(args, "this command has no result to format")
     logging.basicConfig(format="kvstore: %(message)s")
     try:
         return options.run(partial(_lock_and_run, args))

@@ -101,13 +101,13 @@ def _txn(options: Options, args: Namespace) -> int:
     conditions, then, otherwise = (getattr(args, name) for name in ("if", "then", "else"))
     if not (conditions or then or otherwise):
         raise ConfigurationError("a transaction needs --if, --then or --else")
-    if not conditions:
-        report_ignored(args, ["--else"], "without --if, no condition can fail")
     compare = [_parse_condition(each) for each in conditions]
     branches = (
         [_parse_operation("then", each) for each in then],
         [_parse_operation("else", each) for each in otherwise],
     )
+    if not conditions:
+        report_ignored(args, ["--else"], "without --if, no condition can fail")
     receipts = ReceiptCollector(args.receipt)
     result = receipts.run(
         options, lambda client: client.transaction(compare, *branches, receipts=receipts.collected)

@@ -31,7 +31,8 @@ def test_exists_prints_a_result_for_each_key(
     kvstore: Command, line: str, code: int, printed: bytes
 ) -> None:
     finished = kvstore("exists", *line.split())
-    assert (finished.code, finished.out, finished.err) == (code, printed, "")
+    report = "kvstore: ignoring --output: --quiet prints nothing\n" if "table" in line else ""
+    assert (finished.code, finished.out, finished.err) == (code, printed, report)
 
 
 def test_delete_accepts_several_keys_and_counts_each_once(kvstore: Command) -> None:
