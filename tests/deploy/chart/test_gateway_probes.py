@@ -11,6 +11,7 @@ from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600), needs_helm, needs_loopback_range]
 
+WAITING = "waiting for the cluster"
 GATEWAYS = {"redis.enabled": True, "http.enabled": True}
 
 
@@ -19,6 +20,21 @@ def test_gateways_that_get_tls_together_with_the_nodes_wait_for_the_last_node(op
     operator.install(GATEWAYS)
     operator.write(gateways=stories.GATEWAYS)
     operator.create_tls_secret()
+    workloads = operator.release.workloads
+    old_pods = list(workloads.started)
+
+    def check_that_the_new_gateways_wait():
+        gateways = [f"kvstore-{kind}" for kind in stories.GATEWAYS]
+        pods = [pod for pod in workloads.started if pod.name in gateways and pod not in old_pods]
+        assert len(pods) == len(gateways)
+        for pod in pods:
+            attempts = pod.log().count(WAITING)
+            block_until(
+                lambda pod=pod, n=attempts: pod.is_ready or pod.log().count(WAITING) > n + 1
+            )
+            assert not pod.is_ready
+
+    workloads.before_last_node = check_that_the_new_gateways_wait
     operator.upgrade({"tls.secretName": "kvstore-tls", "settings.tls": "optional"})
     operator.check_writes()
 

@@ -6,6 +6,7 @@ import itertools
 import random
 import re
 import shutil
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -28,6 +29,8 @@ class Workloads:
         self.started: list[Pod] = []
         self.pods: dict[str, list[Pod]] = {}
         """The current pods, by the name of their workload."""
+        self.before_last_node: Callable[[], None] = lambda: None
+        """Called when a rollout has replaced all nodes but one."""
 
     def resolve(self, text: str) -> str:
         """Replaces the address of a node's pod by its own, and that of a Service by all of its."""
@@ -78,6 +81,8 @@ class Workloads:
             if (old := pods[number]).template == template:
                 pass
             elif name == _NODES:
+                if number == 0:
+                    self.before_last_node()
                 old.delete()
                 pods[number] = self._start_node(number, template)
             elif spec.get("strategy") == {"type": "Recreate"}:
