@@ -6,6 +6,7 @@ import asyncio
 import math
 import time
 from contextlib import suppress
+from functools import partial
 
 from kvstore import OutcomeUnknown, Unavailable
 from tests.year.census import Censuses, Logs
@@ -82,14 +83,17 @@ async def clients_retry_through_a_day_without_a_majority(run: Run) -> None:
 
 
 async def the_cluster_is_stopped_for_a_month(run: Run) -> None:
-    """Follows the outage. The nodes come back with the usual time between scrubs."""
+    """Follows the outage. The nodes come back with the usual time between scrubs.
+
+    n1 comes last, and so has to forward admin calls to the meta leader from now on.
+    """
     cluster = run.deployment.cluster
     await asyncio.to_thread(cluster.stop, "n1")
     run.clock.jump(MONTH_DAYS)
-    for node in NODES:
-        await asyncio.to_thread(
-            cluster.start, node, wait=False, settings={"scrub_interval_s": 21600}
-        )
+    start = partial(asyncio.to_thread, cluster.start, settings={"scrub_interval_s": 21600})
+    await start("n3", wait=False)
+    await start("n2")
+    await start("n1", wait=False)
     await asyncio.to_thread(cluster.wait_ready, TIMEOUT_S)
     await run.work(1)
 

@@ -21,11 +21,14 @@ Census = dict[str, Counter[str]]
 CLIENTS = "clients"
 _RECOUNTS = 4
 _RECOUNT_AFTER_S = 2
+_SUDDEN_MIN = 100
+"""A smaller rise may come from a call in progress, or from a leadership that has moved."""
 _PROGRESS = re.compile(r"\w+: \d+ changes applied, lag ")
 _NOISE = (
     (re.compile(r"memory bytes"), 16 << 20),
     (re.compile(r"memory blocks"), 8000),
     (re.compile(r"bytes "), 1 << 20),
+    (re.compile(r"objects builtins\."), 500),
     (re.compile(r"objects (?!kvstore\.)|lines"), 150),
 )
 """How much some counts differ by chance. Whatever kvstore holds also shows in a finer count."""
@@ -118,8 +121,8 @@ def _files_in(folder: Path | None) -> Iterator[tuple[Path, int]]:
 def find_growth(censuses: Sequence[Census], least: int) -> list[str]:
     """Returns a line for each count that grows across three censuses, or that exceeds its cap.
 
-    A count grows if it rises twice by `least` plus a tenth of its first value, or by five times as
-    much in the last part alone.
+    A count grows if it rises twice by `least` plus a tenth of its first value, or if it rises
+    sharply in the last part alone.
     """
     found = []
     for process, counts in censuses[-1].items():
@@ -128,7 +131,7 @@ def find_growth(censuses: Sequence[Census], least: int) -> list[str]:
             usual = least + first // 10
             noise = next((size for kind, size in _NOISE if kind.match(thing)), usual)
             is_steady = min(second - first, last - second) >= noise
-            is_sudden = last - max(first, second) >= 5 * noise
+            is_sudden = last - max(first, second) >= max(5 * noise, _SUDDEN_MIN)
             cap = cap_of(thing)
             if last > cap.limit if cap else is_steady or is_sudden:
                 found.append(f"{process}: {thing}: {first}, {second}, {last}")

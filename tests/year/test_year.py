@@ -45,8 +45,8 @@ def test_nothing_grows_and_no_call_fails_in_a_year(plan, tmp_path) -> None:
     ("thing", "counts", "grows"),
     [
         ("descriptors", (20, 30, 40), True),
-        ("descriptors", (20, 20, 70), True),
-        ("descriptors", (20, 70, 70), False),
+        ("descriptors", (20, 20, 120), True),
+        ("descriptors", (20, 120, 120), False),
         ("descriptors", (40, 20, 40), False),
         ("rows SESSIONS", (0, 8, 16), True),
         ("rows FENCES", (100, 200, 300), False),

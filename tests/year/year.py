@@ -11,7 +11,7 @@ from pathlib import Path
 from kvstore import AsyncClient
 from tests.year import absences
 from tests.year.census import Censuses
-from tests.year.deployment import SERVICES, TIMEOUT_S, Deployment, kvstore, tls_flags
+from tests.year.deployment import SERVICES, TIMEOUT_S, Deployment, kvstore, tls_flags, wait_until
 from tests.year.renewal import alerts_of, renew_certificates
 from tests.year.residents import LEDGER, Residents
 from tests.year.run import Plan, Run
@@ -45,7 +45,7 @@ async def a_year_passes(run: Run) -> None:
     censuses = Censuses(deployment, run.logs, "year", _NEVER_RESTARTED)
     renewals = 0
     for third in range(3):
-        scrubs = deployment.metrics("n1")["kvstore_scrubs_total"]
+        scrubs = _scrubs(deployment)
         for step in range(plan.steps_per_third):
             if step == 1:
                 await _change_nodes(run, third)
@@ -56,7 +56,7 @@ async def a_year_passes(run: Run) -> None:
                 run.report("renewed the certificates")
             run.clock.jump(plan.step_days)
         await run.work(0)
-        assert deployment.metrics("n1")["kvstore_scrubs_total"] > scrubs
+        await wait_until(lambda before=scrubs: _scrubs(deployment) > before, "a scrub has run")
         censuses.take()
         run.report("took a census")
     await censuses.check(plan.growth_min)
@@ -64,6 +64,10 @@ async def a_year_passes(run: Run) -> None:
     await run.residents.kv.scrub(timeout_s=TIMEOUT_S)
     records = censuses.read()[-1]["n1"]["rows FENCES"]
     assert deployment.metrics("n1")["kvstore_lock_records"] == records
+
+
+def _scrubs(deployment: Deployment) -> float:
+    return deployment.metrics("n1")["kvstore_scrubs_total"]
 
 
 async def _change_nodes(run: Run, third: int) -> None:

@@ -39,6 +39,8 @@ class CallerContext:
     """Whether the caller has presented neither a token nor a certificate."""
     is_unknown: bool = False
     """Whether `access` lacks the caller's user or token, which may be revoked, or very new."""
+    is_forwarded: bool = False
+    """Whether another node has authenticated the caller, and has passed its call on."""
     authorize: Callable[[], None] | None = field(default=None, compare=False)
     """For an admin call: checks the caller against the latest users. Raises CallFailed."""
     ranges: list[KeyRange] | None = field(default=None, compare=False)

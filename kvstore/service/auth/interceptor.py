@@ -241,6 +241,7 @@ class AuthInterceptor:
                 and self._is_on
                 and not caller_context.auth_error
                 and caller_context.caller.user is not None
+                and not caller_context.is_forwarded
             ):
                 audit.log_login(caller_context)
         return caller_context
@@ -295,6 +296,7 @@ class AuthInterceptor:
             has_unknown_token,
             is_anonymous,
             is_unknown,
+            is_forwarded=forwarded_user is not None,
         )
 
     async def _authorize(self, path: str, context: Context) -> CallerContext:

@@ -405,6 +405,23 @@ async def test_repeated_reads_of_unchanged_users_are_logged_once_for_each_connec
     assert await is_logged(call, with_token_hashes=True)
 
 
+@pytest.mark.parametrize(
+    ("method", "message", "events"),
+    [("GetAccess", GetAccessRequest(), []), ("Reshape", Empty(), ["admin call"])],
+)
+async def test_a_forwarded_call_logs_no_second_login_and_no_second_read_of_the_users(
+    door: AuthHarness, monkeypatch: pytest.MonkeyPatch, method: str, message: Any, events: list[str]
+) -> None:
+    path = f"/kvstore.v1.Admin/{method}"
+    handler = Handler(lambda _request, _call: asyncio.sleep(0), bytes, bytes)
+    serve = door.interceptor.wrap_methods({path: handler})[path].serve
+    door.meta.give("alice", "admin")
+    with capture_logs() as logs:
+        monkeypatch.setattr(audit, "_log", audit.new_logger())
+        await serve(message, Call(Caller("a", node="n1"), forwarding_login("alice").headers))
+    assert [each["event"] for each in logs] == events
+
+
 async def test_the_certificate_of_a_connection_is_watched_until_its_user_is_removed(
     door: AuthHarness,
 ) -> None:

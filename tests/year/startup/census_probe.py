@@ -6,6 +6,7 @@ import asyncio
 import gc
 import json
 import os
+import re
 import socket
 import sys
 import threading
@@ -86,8 +87,8 @@ def _is_ours(module: object) -> bool:
 
 
 @cache
-def _slots(kind: type) -> list[str]:
-    return [name for base in kind.__mro__ for name in vars(base).get("__slots__", ())]
+def _slots(kind: type) -> tuple[str, ...]:
+    return tuple(name for base in kind.__mro__ for name in vars(base).get("__slots__", ()))
 
 
 def _attributes(instance: object) -> Iterator[tuple[str, object]]:
@@ -124,6 +125,7 @@ def _globals() -> Iterator[tuple[str, object]]:
 
 def _empty_bounded_caches() -> None:
     """An `lru_cache` with a limit cannot leak, but takes long to fill."""
+    re.purge()
     for _name, value in _globals():
         if isinstance(value, _CACHE) and value.cache_info().maxsize is not None:
             value.cache_clear()
