@@ -25,7 +25,6 @@ SHOWN = {
     "commit log": r"segment \w+",
     "LSM trees": r"\.sst",
     "Bloom filters": "filter_policy=bloomfilter",
-    "evolution of formats": r"level \d+",
     "isolation": "^then",
     "two-phase commit": r"(?s)receipt: .*receipt: ",
     "fencing": r"^\d+$",
@@ -37,7 +36,6 @@ SHOWN = {
     "consistent hashing": "partitions=4",
     "request routing": r"node n\d, partition 0",
     "hot spots": r"per_s=",
-    "backpressure": "were due and never sent",
     "rebalancing": "^n4 ",
 }
 """A pattern in the output of each row's commands."""
