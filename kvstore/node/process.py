@@ -315,13 +315,15 @@ def run(
 
 
 def check(settings: NodeSettings) -> None:
-    """Loads the certificates as `run` does, but opens neither the data nor a port.
+    """Sets up tracing and certificates as `run` does, but opens neither the data nor a port.
 
     Raises ConfigurationError if a node could not start with them.
     """
     configure_logging(settings.log_level, as_json=settings.log_json)
     _log_unknown_variables()
     _open_certificate_monitor(settings)
+    if spans := _open_span_exporter(settings, _CLOCK):
+        spans.close()
 
 
 def _log_unknown_variables() -> None:

@@ -212,7 +212,8 @@ mirror:
 # For the pods that check settings, drain nodes, create users, and make or restore backups.
 jobs:
   # Tries the nodes' new image, settings and certificate before an upgrade stops a pod. Turn it off
-  # if the same upgrade creates a Secret or a service account that the nodes need.
+  # if that takes a Secret or a service account that the same upgrade creates, or files that only
+  # the nodes' pods get.
   checkSettings: true
   podLabels: {}
   podAnnotations: {}

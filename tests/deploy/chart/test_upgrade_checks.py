@@ -17,7 +17,9 @@ USERS = {"users": {"shop": []}}
 LOGINS = TLS | {"auth": {"enabled": True, **USERS}}
 ARCHIVE = {"enabled": True, "claimName": "backups"}
 MIRROR = {"enabled": True, "source": {"endpoints": "source:7001"}}
+ONE, TWO = ({"replicaCount": count, "founders": count} for count in (1, 2))
 FIVE = {"replicaCount": 5}
+LARGER = {"persistence": {"size": "11Gi"}}
 
 
 @pytest.fixture(scope="module")
@@ -42,6 +44,8 @@ def names(jobs):
     ("before", "after", "advice"),
     [
         ({}, TLS, "from off to required in one upgrade"),
+        (TWO, TWO | TLS, "from off to required in one upgrade"),
+        (ONE | TLS, ONE, "only if you also set `settings: {tls: off}`"),
         ({}, LOGINS, "from off to required in one upgrade"),
         (TLS, {}, "from required to off in one upgrade"),
         (LOGINS, OPTIONAL_TLS, "until you set `settings: {auth: off}`"),
@@ -50,7 +54,8 @@ def names(jobs):
         (OPTIONAL_TLS, {"tls": {"secretName": "certs", "clients": False}}, "would refuse clients"),
         ({}, {"founders": 1}, "use --set founders=3"),
         ({}, {"persistence": {"size": "1Gi"}}, "volumes cannot shrink"),
-        ({}, {"persistence": {"size": "11Gi"}}, "patch pvc data-kvstore-0 data-kvstore-1 data"),
+        ({}, LARGER, "patch pvc data-kvstore-0 data-kvstore-1 data"),
+        ({}, LARGER | {"settings": {"log_json": True}}, "with --set persistence.size=10Gi first"),
     ],
 )
 def test_a_change_that_cannot_work_is_refused(last_of, before, after, advice):
@@ -59,9 +64,15 @@ def test_a_change_that_cannot_work_is_refused(last_of, before, after, advice):
     assert advice in str(refusal.value)
 
 
-def test_a_single_node_gets_tls_in_one_upgrade(last_of):
-    single = {"replicaCount": 1, "founders": 1}
-    assert "WARNING" not in last_of(single, single | TLS).notes
+def test_a_single_node_gets_or_drops_tls_in_one_upgrade(last_of):
+    assert "WARNING" not in last_of(ONE, ONE | TLS).notes
+    assert "WARNING" not in last_of(ONE | TLS, ONE | {"settings": {"tls": "off"}}).notes
+
+
+def test_the_notes_of_a_repeated_upgrade_still_say_how_to_get_more_copies(last_of):
+    five_copies = FIVE | {"replicationFactor": 5}
+    assert "configure --replicas 5" in last_of(FIVE, five_copies, five_copies).notes
+    assert "configure" not in last_of(FIVE, FIVE).notes
 
 
 @pytest.mark.parametrize(
@@ -72,6 +83,8 @@ def test_a_single_node_gets_tls_in_one_upgrade(last_of):
         (({}, {"partitions": 32}), "`partitions` has changed"),
         (({}, {"settings": {"value_bytes_max": "4Mi"}}), "configure --value-bytes-max 4Mi"),
         (({"settings": {"value_bytes_max": "4Mi"}}, {}), "The limit cannot fall"),
+        (({"settings": {"weight": 2}}, {}), "each node keeps its weight"),
+        (({"settings": {"zone": "a"}}, {}), "each node keeps its zone"),
         ((FIVE, FIVE | {"replicationFactor": 5}), "configure --replicas 5\n"),
         (({}, {"replicationFactor": 1}), "configure --replicas 1 --yes"),
         (({"mirror": MIRROR | {"readOnly": True}}, {"mirror": MIRROR}), "kvstore promote"),

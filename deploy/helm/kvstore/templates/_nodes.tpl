@@ -19,9 +19,11 @@ args:
 env:
   - name: POD_NAME
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  {{- if not (hasKey (.Values.settings | default dict) "zone") }}
   # Empty, and then ignored, unless Kubernetes copies the machine's zone to its pods.
   - name: KVSTORE_ZONE
     valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+  {{- end }}
   {{- include "kvstore.tlsEnv" (list . "node") | nindent 2 }}
   {{- range $setting, $value := .Values.settings }}
   {{- /* YAML reads a bare on or off as a boolean. */}}
@@ -49,6 +51,7 @@ env:
 {{- $word := get $settings $name | trim | lower -}}
 {{- $_ := set $settings $name (get $synonyms $word | default $word) -}}
 {{- end -}}
+{{- $_ := set $settings "tls_is_explicit" (not (empty $settings.tls)) -}}
 {{- if not $settings.tls -}}
 {{- $_ := set $settings "tls" (ternary "off" "required" (empty $settings.tls_cert)) -}}
 {{- else if eq $settings.tls "on" -}}

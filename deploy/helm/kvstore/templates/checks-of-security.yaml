@@ -28,3 +28,7 @@
 {{- if and (gt (int $change.pods) 1) (has "off" $modes) (has "required" $modes) -}}
 {{- fail (printf "TLS cannot go from %s to %s in one upgrade, because old and new pods could not reach each other: %s" $change.before.tls $after.tls $steps) -}}
 {{- end -}}
+
+{{- if and (eq (toString $change.before.tls) "required") (eq $after.tls "off") (not $after.tls_is_explicit) -}}
+{{- fail "a node that has required TLS starts without it only if you also set `settings: {tls: off}`" -}}
+{{- end -}}

@@ -35,7 +35,7 @@
 {{- /* Nodes keep requiring logins if auth.enabled is merely left out, so only this turns them off. */ -}}
 {{- $endsLogins := and (eq $setting "auth") (has (toString $value) (list "off" "false")) (not $.Values.auth.enabled) -}}
 {{- if and (hasKey $instead $key) (not $endsLogins) -}}
-{{- fail (printf "the chart sets settings.%s itself: use the value %s instead" $setting (get $instead $key)) -}}
+{{- fail (printf "the chart sets settings.%s itself: remove it, and use the value %s instead" $setting (get $instead $key)) -}}
 {{- else if has $key (list "node_id" "listen" "advertise" "join" "auto_join" "data_dir" "metrics_listen") -}}
 {{- fail (printf "the chart sets settings.%s itself: remove it" $setting) -}}
 {{- else if and (contains "_bytes" $key) (not (regexMatch `(?i)^\s*(\d[\d_]*\s*([KMGT](iB?)?|B)?)?\s*$` (include "kvstore.text" $value))) -}}
@@ -68,6 +68,11 @@
 {{- if lt $growth 0 -}}
 {{- fail (printf "persistence.size is %s, but volumes cannot shrink: use --set persistence.size=%s" $wanted $size) -}}
 {{- else if gt $growth 0 -}}
+{{- /* Without the StatefulSet, the repeated upgrade could not check what else it changes. */ -}}
+{{- $change := include "kvstore.change" $ | fromYaml -}}
+{{- if not (deepEqual $change.before $change.after) -}}
+{{- fail (printf "this upgrade enlarges the volumes and changes the nodes: run it with --set persistence.size=%s first" $size) -}}
+{{- end -}}
 {{- $kubectl := printf "kubectl -n %s" $.Release.Namespace -}}
 {{- $claims := list -}}
 {{- range until (int $running.spec.replicas) }}{{ $claims = append $claims (printf "data-%s-%d" $name .) }}{{ end -}}
