@@ -89,7 +89,7 @@ def lose_all_volumes_and_restore(operator: Operator) -> None:
     assert "while `restoring` is true" in operator.shell(stop_services)
     with pytest.raises(CommandFailed, match="token"):
         operator.lost_keys(token)
-    assert "verified" in operator.shell(restore)
+    assert "; read back, contents " in operator.shell(restore)
     assert not operator.lost_keys(token)
     assert "WARNING" not in operator.upgrade({"continuousBackup.directory": "second"})
 
