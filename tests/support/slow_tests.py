@@ -28,6 +28,7 @@ NEED_LARGE_PACKAGES = frozenset(
         "cli/files/test_table_writers.py",
         "client/test_traces.py",
         "client/test_trio.py",
+        "client/typed/test_round_trips.py",
         "compat/test_rolling_upgrade.py",
         "hosts/test_cancel_scopes.py",
         "hosts/test_hosts.py",
