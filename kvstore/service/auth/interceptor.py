@@ -223,11 +223,7 @@ class AuthInterceptor:
         # String hashes are randomized per process, so the lookup time reveals nothing about tokens.
         caller_context: CallerContext | None = callers.get(shown)
         access, cluster_map = self._meta.access, self._meta.map
-        if (
-            caller_context is None
-            or caller_context.access is not access
-            or (caller_context.cluster_map is not cluster_map and context.caller.node is not None)
-        ):
+        if caller_context is None or _is_outdated(caller_context, context, access, cluster_map):
             if not callers:  # the connection's first call
                 self._record_certificate(context.caller)
             is_new = caller_context is None or bool(caller_context.auth_error)
@@ -413,6 +409,18 @@ class AuthInterceptor:
         if self._is_catching_up:
             is_late = now_s - self._started_s > _CATCHING_UP_S_MAX
             self._is_catching_up = not is_late and not self._is_meta_fresh_as_of(self._started_s)
+
+
+def _is_outdated(
+    cached: CallerContext, context: Context, access: Access, cluster_map: ClusterMap | None
+) -> bool:
+    """Returns whether a connection's caller must be authenticated again."""
+    if cached.access is not access:
+        return True
+    if cached.cluster_map is cluster_map:
+        return False
+    # Only the rights of nodes depend on the map. But without any map, no refusal is final.
+    return context.caller.node is not None or cached.cluster_map is None
 
 
 def _rights_of(caller: Caller, access: Access, cluster_map: ClusterMap | None) -> Rights:

@@ -125,6 +125,15 @@ async def test_a_method_without_a_defined_permission_fails_at_startup(door: Auth
         await door("/kvstore.v1.KV/New", with_her_token())
 
 
+async def test_a_connection_from_before_the_first_map_learns_that_it_needs_a_login(door) -> None:
+    """A gateway that starts together with a new cluster waits for this refusal."""
+    call, first_map = Call(Caller("[::1]:1")), door.meta.map
+    door.meta.map = None
+    assert await door.refused(GET, call) is Code.UNAVAILABLE
+    door.meta.map = first_map
+    assert await door.refused(GET, call) is Code.UNAUTHENTICATED
+
+
 async def test_a_token_identifies_its_user_and_the_users_rights(door: AuthHarness) -> None:
     caller_context = await door(GET, with_her_token())
     assert caller_context is not None
