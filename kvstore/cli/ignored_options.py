@@ -6,11 +6,14 @@ all their commands. A command refuses an option itself if ignoring it would give
 
 from __future__ import annotations
 
+import json
+import sys
 from argparse import Namespace
 from collections.abc import Iterable
 from typing import Final
 
 from kvstore.console.printing import print_message
+from kvstore.security.redaction import redacted
 
 CERTIFICATE_OPTIONS: Final = ("--tls-cert", "--tls-key")
 CONNECTION_OPTIONS: Final = ("--endpoints", "--tls-ca", *CERTIFICATE_OPTIONS, "--token-file")
@@ -42,11 +45,20 @@ _WITHOUT_TABLE: Final = (
 )
 
 
+def print_ignored(what: str, reason: str, *, as_json: bool) -> None:
+    """Says that `what` is ignored. `as_json` keeps the log of a service with --log-json valid."""
+    message = f"ignoring {what}: {reason}"
+    if as_json:
+        sys.stderr.write(json.dumps({"level": "warning", "event": redacted(message)}) + "\n")
+    else:
+        print_message(message)
+
+
 def report_ignored(args: Namespace, options: Iterable[str], reason: str) -> None:
     """Says that those of `options` that the user has typed are ignored, and why."""
     typed = [each for each in options if each in args.typed_options]
     if typed:
-        print_message(f"ignoring {', '.join(typed)}: {reason}")
+        print_ignored(", ".join(typed), reason, as_json="--log-json" in args.typed_options)
 
 
 def report_ignored_output(args: Namespace, reason: str) -> None:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
+from kvstore.cli.ignored_options import print_ignored
 from kvstore.console.mistakes import warn
 from kvstore.console.printing import print_message
 from kvstore.errors import ConfigurationError
@@ -192,6 +193,7 @@ class Parser(argparse.ArgumentParser):
         """Reports each option that a later one replaces. Refuses it if it selects or guards data,
         because the command would silently leave some of them out."""
         last = {each.action.dest: each for each in options}
+        logs_json = any(each.name == "--log-json" and each.value != "false" for each in options)
         for each in options:
             later = last[each.action.dest]
             is_same = (each.action, each.value) == (later.action, later.value)
@@ -199,7 +201,7 @@ class Parser(argparse.ArgumentParser):
                 continue
             if each.name in _ONLY_ONCE or (each.name == "--prefix" and self.has_option("--all")):
                 self.error(f"{each.name} is given twice, but takes only one value")
-            print_message(f"ignoring {each}: {later} replaces it")
+            print_ignored(str(each), f"{later} replaces it", as_json=logs_json)
 
     def _takes_rest(self) -> bool:
         return any(each.nargs == argparse.REMAINDER for each in self._actions)
