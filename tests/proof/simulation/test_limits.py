@@ -18,7 +18,11 @@ OVERWRITTEN = [
     *((module, name) for module, name, _ in limits._LOWERED_LIMITS + limits._SLOW_READS_LIMITS),
     *((two_phase, name) for name in limits._DELAYED_RESOLUTION_LIMITS),
 ]
-sources = cache(read_sources)
+
+
+@cache
+def sources() -> dict[Path, str]:
+    return {path: text for path, text in read_sources().items() if path.suffix == ".py"}
 
 
 def origin_of(name: str, path: Path) -> Path:
