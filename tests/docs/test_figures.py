@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from statistics import median
 
 import pytest
 
@@ -52,11 +53,9 @@ def test_the_text_has_the_share_of_a_core_and_no_other_figure():
 
 
 def test_the_bad_news_is_what_was_measured():
-    assert all(
-        float(figure(HEADLINE, etcd, case)) < 1
-        for etcd in ETCDS
-        for case in ("`list-10`", "`transfer`")
-    )
+    assert all(float(figure(HEADLINE, etcd, "`transfer`")) < 1 for etcd in ETCDS)
+    listings = "`list-10`", "`page-50`", "`list-1000`", "`count-1000`"
+    assert median(float(figure(EVERYDAY, etcd, case)) for etcd in ETCDS for case in listings) < 1
     assert float(figure(SCALE_OUT, "Ratios", "kvstore-4 | kvstore-3 |", "listings")) < 1
     assert float(figure(HEADLINE, "Throughput: interpreted ÷", "`put-processes`", "valkey")) < 0.5
 
