@@ -130,10 +130,10 @@ class Pod:
                 ready_at_s = now_s
             if self.passes("livenessProbe"):
                 alive_at_s = now_s
-            elif now_s - alive_at_s > self._patience_s("livenessProbe"):
+            elif now_s - alive_at_s > self._grace_s("livenessProbe"):
                 self.restart()
             is_running = self._process.poll() is None
-            self.is_ready = is_running and now_s - ready_at_s < self._patience_s("readinessProbe")
+            self.is_ready = is_running and now_s - ready_at_s < self._grace_s("readinessProbe")
             if not is_running and not self._ending.wait(1):
                 self._process, self.restarts = self._start(), self.restarts + 1
                 ready_at_s, alive_at_s = float("-inf"), time.monotonic()
@@ -142,7 +142,7 @@ class Pod:
         """Kills the container as a failed liveness probe does, so that it starts again."""
         self._process.kill()
 
-    def _patience_s(self, kind: str) -> float:
+    def _grace_s(self, kind: str) -> float:
         probe = self._container.get(kind, {})
         return probe.get("periodSeconds", 10) * probe.get("failureThreshold", 3)
 

@@ -40,7 +40,7 @@ def test_gateways_that_get_tls_together_with_the_nodes_wait_for_the_last_node(op
 
 
 def test_gateways_serve_a_cluster_that_has_replaced_theirs(operator):
-    """The HTTP gateway follows by itself, and the Redis gateway asks for a restart."""
+    """The HTTP gateway follows automatically, and the Redis gateway asks for a restart."""
     operator.install(GATEWAYS | {"replicaCount": 1, "founders": 1})
     operator.write(gateways=stories.GATEWAYS)
     operator.stop_writing()
