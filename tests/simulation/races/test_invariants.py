@@ -84,7 +84,7 @@ def test_a_watch_misses_no_change_during_its_first_scan(seed):
 
 
 def test_a_holder_knows_that_its_lock_is_lost_before_the_key_expires(seed):
-    search(seed, c.abandon_lock, c.abandon_lock, episodes=15, calls=5, faults=[f.stalled_caller])
+    search(seed, c.abandon_lock, c.abandon_lock, episodes=60, calls=5, faults=[f.stalled_caller])
 
 
 def test_x2_an_expired_key_does_not_come_back_under_a_lock(seed):
