@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
 
+from kvstore.errors import ConfigurationError
 from kvstore.security.expiry import CHECK_INTERVAL_S, METRIC, CertificateExpiry, ExpiryNotices
 from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.system.exposition import Labels, MetricKind, metric_lines
@@ -22,7 +23,10 @@ class _LoadedFiles:
     def _read_expiries(self, *_contexts: object) -> None:
         from kvstore.security.chain import expiries_of  # noqa: PLC0415 - slow to load
 
-        self._expiries = expiries_of(self._files)
+        try:
+            self._expiries = expiries_of(self._files)
+        except (ConfigurationError, ValueError):  # OpenSSL has accepted the files, and reads more
+            self._expiries = []
 
     def expiries(self) -> list[CertificateExpiry]:
         self._credentials.refresh()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 import re
+import warnings
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -198,7 +199,9 @@ def read_node_name(path: str | os.PathLike[str]) -> str | None:
 def read_certificates(path: str | os.PathLike[str]) -> list[x509.Certificate]:
     """Returns the certificates in a PEM file, at least one. Raises ConfigurationError."""
     try:
-        found: list[x509.Certificate] = x509.load_pem_x509_certificates(read_small_file(path))
+        # The system's bundle has old CAs with invalid serial numbers, which no user can replace.
+        with warnings.catch_warnings(action="ignore"):
+            found: list[x509.Certificate] = x509.load_pem_x509_certificates(read_small_file(path))
     except OSError as problem:
         raise ConfigurationError(f"{os.fspath(path)}: {problem.strerror}") from None
     except ValueError:

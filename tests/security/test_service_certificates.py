@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import ssl
 import time
+from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvstore.cli.service_certificates import ServiceCertificates
+from kvstore.security.certificates import read_certificates
 from kvstore.security.expiry import DAY_S
 from kvstore.security.tls import Tls
 from tests.support.certs import Certs
@@ -58,3 +62,24 @@ def test_a_service_that_has_only_a_ca_warns_of_it(
     watched.check()
     assert len(warnings) == 1
     assert warnings[0].startswith("the CA certificate 'CN=kvstore CA' in")
+
+
+def test_a_ca_file_that_only_openssl_can_read_stops_no_service(tmp_path: Path) -> None:
+    certs = Certs(tmp_path)
+    trusted = certs.read("ca.pem").replace(b" CERTIFICATE-", b" TRUSTED CERTIFICATE-")
+    (certs.folder / "ca.pem").write_bytes(trusted)
+    assert days_left(ServiceCertificates({"client": certs.files("ada")}, print)) == {}
+
+
+def test_an_old_ca_with_a_negative_serial_number_causes_no_python_warning(
+    tmp_path: Path, recwarn: pytest.WarningsRecorder
+) -> None:
+    """The bundles of operating systems have such CAs, and the warning would break a JSON log."""
+    certs = Certs(tmp_path)
+    (ca,) = read_certificates(certs.folder / "ca.pem")
+    der = ca.public_bytes(Encoding.DER)
+    start = der.index(b"\xa0\x03\x02\x01\x02") + 7  # after the version, and the serial's header
+    old = ssl.DER_cert_to_PEM_cert(der[:start] + b"\x81" + der[start + 1 :])
+    (certs.folder / "ca.pem").write_bytes(certs.read("ca.pem") + old.encode())
+    assert days_left(ServiceCertificates({"client": certs.files()}, print)) == {"client ca": 3650}
+    assert list(recwarn) == []
