@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import stat
 import sys
 from argparse import Action, Namespace
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -19,7 +22,7 @@ from kvstore.console.printing import (
 from kvstore.errors import ConfigurationError, InvalidArgument, KVStoreError, Outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterator
 
     from kvstore.client import AsyncClient
     from kvstore.client.admin.access import UserManager
@@ -186,16 +189,45 @@ def _replace_tokens(options: Options, user: str) -> None:
                 print_message("the printed token is not valid, and no token was revoked")
             raise
 
+    caller = _with_current_token(options)
     try:
-        options.run(deliver_and_store)
+        with _locking_output_file():
+            caller.run(deliver_and_store)
     except (TokenInDoubt, KeyboardInterrupt) as problem:
         if isinstance(problem, KeyboardInterrupt) or not _is_stored(options, token):
             print_message(_KEEP_BOTH)
             raise
 
 
+def _with_current_token(options: Options) -> Options:
+    """Returns options that do not reload the token file, which this command may be printing to."""
+    from kvstore.security.login import parse_bearer_token, with_token  # noqa: PLC0415
+
+    if not options.token_file or options.login_token is None:
+        return options
+    ((_name, authorization),) = with_token(options.login_token).headers
+    return replace(options, token=parse_bearer_token(authorization), token_file=None)
+
+
+@contextmanager
+def _locking_output_file() -> Iterator[None]:
+    """Lets rotations that print to the same file run one after the other. Otherwise a rotation that
+    is then refused could overwrite the only valid token."""
+    with ExitStack() as locks:
+        with suppress(OSError):  # such as a file system without locks
+            if sys.platform != "win32" and stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+                import fcntl  # noqa: PLC0415 - platform-dependent
+
+                # Unlike flock, lockf does not wait for a script that runs under flock(1).
+                fcntl.lockf(sys.stdout, fcntl.LOCK_EX)
+                locks.callback(fcntl.lockf, sys.stdout, fcntl.LOCK_UN)
+        yield
+
+
 def _deliver_token(options: Options, user: str, token: str) -> None:
     """Prints `token`, and flushes it. Raises ConfigurationError if it cannot be written."""
+    if sys.__stdout__ is None:
+        raise ConfigurationError("standard output is closed, so the new token would be lost")
     try:
         if options.output is Output.JSON:
             write_json({"user": user, "token": token})

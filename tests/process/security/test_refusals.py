@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -204,6 +205,22 @@ def test_a_token_is_printed_although_the_outcome_of_its_creation_was_unknown(
     assert replaced.code == (0 if is_applied else 4)
     assert replaced.out.startswith(b"kvstore_")
     assert site.run("user list", replaced.out.decode() if is_applied else old).code == 0
+
+
+@pytest.mark.parametrize(
+    ("name", "script"),
+    [
+        ("twice", "for _ in 1 2; do ({rotate} > new.token && mv new.token token) & done; wait"),
+        ("closed", "! {rotate} >&-"),
+    ],
+)
+def test_an_admin_who_rotates_their_token_is_left_with_one_that_works(
+    site: Site, name: str, script: str
+) -> None:
+    words = site.words(f"user token {name} --revoke-others", site.add_user(name, "--admin"))
+    rotate = shlex.join([sys.executable, "-m", "kvstore", *words])
+    subprocess.run(["bash", "-c", script.format(rotate=rotate)], cwd=site.folder, check=True)
+    assert site.run("user list", (site.folder / "token").read_text()).code == 0
 
 
 def test_a_node_that_stops_logs_the_repeats_that_it_has_counted(site: Site) -> None:
