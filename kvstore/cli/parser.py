@@ -154,6 +154,7 @@ class Parser(argparse.ArgumentParser):
             self.exit()
         if names >= {"--all", "--prefix"}:
             self.error("--all excludes --prefix")
+        options.sort(key=_Option.may_replace_others)
         self._report_replaced(options)
         for action, name, text in options:
             value = action.const if action.nargs == "?" else []
@@ -323,6 +324,11 @@ class _Option(NamedTuple):
     action: argparse.Action
     name: str
     value: str | None
+
+    def may_replace_others(self) -> bool:
+        """Returns False for an empty shared option, such as --endpoints from an unset variable,
+        which would select the default cluster."""
+        return self.value != "" or not self.action.dest.startswith("shared_")
 
     def __str__(self) -> str:
         return self.name if self.value is None else f"{self.name} {self.value}"

@@ -18,8 +18,8 @@ _NOT_FOR_NODES: Final = frozenset(
         *("CLIENT_CONFIG", "ENDPOINTS", "TOKEN", "TOKEN_FILE"),
     }
 )
-_FOR_CLIENTS: Final = ("KVSTORE_TIMEOUT", "KVSTORE_CHAOS_RUN")
-"""These name no cluster. The second is the mark by which a chaos run finds its processes."""
+_CHAOS_RUN: Final = "KVSTORE_CHAOS_RUN"
+"""The mark by which a chaos run finds its processes."""
 
 
 def node_environment() -> dict[str, str]:
@@ -28,11 +28,14 @@ def node_environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if name.upper() not in dropped}
 
 
-def client_environment() -> dict[str, str]:
-    """Returns the variables for a gateway or a backup, whose flags alone then select a cluster."""
+def client_environment(*inherited: str) -> dict[str, str]:
+    """Returns the variables for a gateway or a backup, whose flags alone then select a cluster.
+
+    Of the user's settings, the process gets only the variables `inherited`.
+    """
     kept = {
         name: value
         for name, value in node_environment().items()
-        if not name.upper().startswith(_PREFIX) or name in _FOR_CLIENTS
+        if not name.upper().startswith(_PREFIX) or name in (_CHAOS_RUN, *inherited)
     }
     return kept | {"KVSTORE_CLIENT_CONFIG": os.devnull}

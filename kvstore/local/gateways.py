@@ -150,7 +150,7 @@ def _launch(folder: Path, arguments: list[str], port: int, kept: dict[str, str])
     command = [sys.executable, "-P", "-m", "kvstore", *arguments, f"--listen={HOST}:{port}"]
     command += [f"--{name}={value}" for name, value in kept.items()]
     make_directory(folder)
-    process = spawn(command, client_environment(), folder / _LOG_FILE)
+    process = spawn(command, client_environment("KVSTORE_TIMEOUT"), folder / _LOG_FILE)
     record = {"port": port, **kept, "process": asdict(process)}
     write_durably(folder / _RECORD_FILE, json.dumps(record).encode(), is_locked=True)
     return process

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
@@ -25,6 +26,7 @@ from kvstore.durable import atomic_write
 from kvstore.errors import ConfigurationError
 from kvstore.local.compose import OTHER_COMMANDS
 from kvstore.local.processes import ProcessIdentity, ProcessState, state_of
+from kvstore.parsing.values import split_list
 from kvstore.system.machine import home_folder
 
 _FORMAT: Final = 1
@@ -107,6 +109,14 @@ def archive_of(folder: Path) -> Path:
 def has_cluster(folder: Path) -> bool:
     """Returns whether `folder` contains a local cluster."""
     return (folder / STATE_FILE).is_file()
+
+
+def leads_to(folder: Path, endpoints: str) -> bool:
+    """Returns whether one of `endpoints` is a node of the local cluster in `folder`."""
+    named = split_list(re.sub(r"\b(localhost|0\.0\.0\.0):", "127.0.0.1:", endpoints))
+    return has_cluster(folder) and any(
+        node.address in named for node in read_state(folder).nodes.values()
+    )
 
 
 def read_state(folder: Path) -> LocalClusterState:

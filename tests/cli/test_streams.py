@@ -104,6 +104,11 @@ def test_a_shell_ends_when_its_results_are_lost(shell: Shell, cluster: LocalClus
         assert (kv.get("shell-lost/a"), kv.get("shell-lost/b")) == (b"1", None)
 
 
+def test_a_shell_that_loses_only_its_last_result_has_applied_everything(shell: Shell) -> None:
+    lines = "put shell-lost/last 1\\n\\n# done\\nexit\\nget never\\n"
+    assert shell(f"printf '{lines}' | $KVSTORE shell > /dev/full").returncode == 8
+
+
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
 def test_a_closed_stream_is_like_dev_null(shell: Shell, cluster: LocalCluster, closed: str) -> None:
     finished = shell(f"$KVSTORE put 'closed/{closed}' 1 --receipt {closed}")

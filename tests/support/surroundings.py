@@ -59,6 +59,7 @@ def settings_of_another_cluster(folder: Path) -> Iterator[dict[str, str]]:
         file.parent.mkdir(parents=True)
         file.write_text("".join(f'{name} = "{value}"\n' for name, value in settings.items()))
         variables = {f"KVSTORE_{name.upper()}": str(value) for name, value in settings.items()}
+        variables |= {"KVSTORE_ADVERTISE": settings["endpoints"], "KVSTORE_AUTH": "on"}  # a node's
         for name, value in variables.items():
             patch.setenv(name, value)
         yield variables | {"XDG_CONFIG_HOME": os.environ["XDG_CONFIG_HOME"]}

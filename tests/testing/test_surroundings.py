@@ -79,6 +79,18 @@ def test_a_local_cluster_serves_and_says_how_other_commands_reach_it(command, tm
         command("local", "down", "--delete-data", *folder)
 
 
+def test_a_local_backup_does_not_get_the_timeout_for_another_cluster(
+    command, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("KVSTORE_TIMEOUT", "1ms")
+    folder = ("--data-dir", str(tmp_path / "local"))
+    shape = ("--nodes", "1", "--partitions", "1", "--base-port", "0")
+    try:
+        assert command("local", "up", *shape, "--backup", *folder).code == 0
+    finally:
+        command("local", "down", "--delete-data", *folder)
+
+
 def test_the_demo_passes(tmp_path):
     (tmp_path / "rows.csv").write_text("key,value\ngreeting,hello\n")
     demo = shlex.join(["bash", str(ROOT / "examples/demo.sh"), str(tmp_path / "rows.csv")])

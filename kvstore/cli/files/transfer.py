@@ -72,7 +72,7 @@ def add_import(parser: Parser) -> None:
         parser.add_argument(flag, dest="quotes", action="store_const", const=quotes, help=text)
     for flag, strips, text in (
         ("--strip-spaces", True, "Remove the spaces around cells, but not within quotes."),
-        ("--keep-spaces", False, "Spaces around cells are data. [default: guess, and say so]"),
+        ("--keep-spaces", False, "Spaces around cells are data. [default for TSV; CSV is guessed]"),
     ):
         parser.add_argument(
             flag, dest="strips_spaces", action="store_const", const=strips, help=text

@@ -28,7 +28,7 @@ from kvstore.datatools.history.past import Past
 from kvstore.datatools.history.present import wait_for_present
 from kvstore.datatools.history.selection import Selection
 from kvstore.errors import ConfigurationError, KVStoreError
-from kvstore.local.state import archive_of, default_folder
+from kvstore.local.state import archive_of, default_folder, leads_to
 from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
 
@@ -111,6 +111,8 @@ def open_past(
             if not named or (is_behind and (head.owner or options.endpoints)):
                 cluster_id, revisions = _ask_cluster(options, args, keys)
                 is_foreign = cluster_id not in ("", head.cluster_id)
+                if not (named or cluster_id) and options.endpoints:  # the cluster may be down
+                    is_foreign = not leads_to(default_folder(), options.endpoints)
             if is_foreign:
                 problem = f"{store.root} is the continuous backup of another cluster"
                 if not named:

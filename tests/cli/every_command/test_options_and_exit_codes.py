@@ -17,9 +17,11 @@ from kvstore import AsyncClient, LocalCluster
 from kvstore.cli.commands import COMMANDS, is_group, parser_of
 from kvstore.cli.keys import transaction
 from kvstore.cli.parser import Parser
+from kvstore.client.admin.access import UserManager
 from kvstore.console import printing
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, OutcomeUnknown, PermissionDenied
 from kvstore.local.health import HealthProbe
+from kvstore.local.state import default_folder
 from tests.cli.every_command import scenarios
 from tests.cli.every_command.scenarios import Scenario
 from tests.cli.every_command.site import Seen, Site
@@ -198,10 +200,48 @@ def test_chaos_uses_the_endpoints_that_are_typed_elsewhere(
     assert [each.endpoints for each in found] == site.words("{n1}")
 
 
-def test_a_local_command_refuses_the_endpoints_of_another_cluster(site: Site) -> None:
-    down = "local down --delete-data --data-dir {folder} --endpoints {standby}"
-    assert site.run(site.words(down)).code == 2
-    assert site.run(site.words("local status --data-dir {folder} --endpoints {n1}")).code == 0
+@pytest.fixture
+def as_default_cluster(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes the site's cluster the one that commands mean without --data-dir and --backup."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    default_folder().parent.mkdir()
+    default_folder().symlink_to(site.fill("{folder}"))
+
+
+@pytest.mark.usefixtures("as_default_cluster")
+def test_a_local_command_refuses_other_endpoints_unless_its_folder_is_named(site: Site) -> None:
+    assert site.run(site.words("local down --delete-data --endpoints {standby}")).code == 2
+    assert site.run(site.words("local status --data-dir {folder} --endpoints {standby}")).code == 0
+    port = site.fill("{n1}").partition(":")[2]
+    for host in ("127.0.0.1", "localhost", "0.0.0.0"):
+        assert site.run(["local", "status", "--endpoints", f"{host}:{port}"]).code == 0
+
+
+@pytest.mark.usefixtures("as_default_cluster")
+@pytest.mark.parametrize("line", ["history k", "get k --at '0s ago'"])
+def test_the_local_backup_does_not_answer_for_another_cluster_that_is_down(
+    site: Site, line: str
+) -> None:
+    site.run(["put", "k", "1"])
+    result = site.run(site.words(f"{line} --endpoints 127.0.0.1:{{port}}"))
+    assert (result.code, "backup of another cluster" in result.text) == (2, True)
+    assert site.run(site.words(f"{line} --endpoints {{n1}}")).code == 0
+
+
+def test_empty_endpoints_do_not_replace_those_before_the_name(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("KVSTORE_STRICT", raising=False)
+    site.run(["put", "only-here", "1"])
+    result = site.run(site.words("--endpoints {standby} delete only-here --endpoints ''"))
+    assert (result.code, site.run(["get", "only-here"]).text) == (1, "1")
+
+
+def test_a_key_without_a_certificate_in_the_environment_fails_no_command(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("KVSTORE_TLS_KEY", "left-over.key")
+    assert site.run(["count", "--prefix", "none/"]) == (0, "0\n")
 
 
 @pytest.mark.parametrize(
@@ -280,6 +320,24 @@ def test_a_token_that_cannot_be_written_changes_no_token(
         users = shown(site, "user list")
         assert site.run(site.words(scenario.line), output=full).code == 2
         assert shown(site, "user list") == users
+
+
+@pytest.mark.parametrize(
+    ("error", "code", "advice"),
+    [(PermissionDenied, 5, "the printed token is not valid"), (OutcomeUnknown, 4, "may be valid")],
+)
+def test_a_rotation_that_fails_after_printing_says_what_the_token_is_worth(
+    site: Site, monkeypatch: pytest.MonkeyPatch, error: type[Exception], code: int, advice: str
+) -> None:
+    async def fail(*_arguments: object) -> None:
+        raise error("the change has failed")
+
+    scenario = scenarios.NEW_TOKENS[-1]
+    with site.prepared_for(scenario), monkeypatch.context() as patch:
+        patch.setattr(UserManager, "_change", fail)
+        result = site.run(site.words(scenario.line))
+    assert result.code == code
+    assert re.findall("the printed token is not valid|may be valid", result.text) == [advice]
 
 
 def test_a_mirror_whose_output_is_lost_does_not_claim_to_be_done(site: Site, full: TextIO) -> None:
