@@ -72,13 +72,14 @@ def log_admin_call(caller_context: CallerContext, call: str, request: Message) -
     """Logs a call that needs admin rights, with the fields of its request.
 
     Reads of the users are logged once for each connection and version of the users, because a
-    repeat reveals nothing new, and a continuous backup makes one every two seconds. A node that
-    forwards a read has logged it already, and uses a new connection each time.
+    repeat reveals nothing new, and a continuous backup makes one every two seconds. Forwarded
+    reads count as one connection, because a node opens a new one for each.
     """
     if isinstance(request, GetAccessRequest):
-        if caller_context.is_forwarded or request.with_token_hashes in caller_context.logged_reads:
+        read = caller_context.caller.user, caller_context.caller.token_id, request.with_token_hashes
+        if read in caller_context.logged_reads:
             return
-        caller_context.logged_reads.add(request.with_token_hashes)
+        caller_context.logged_reads.add(read)
     _log.info("admin call", call=call, **dict(_fields_of(request)) | _caller_fields(caller_context))
 
 

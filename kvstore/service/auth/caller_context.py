@@ -17,6 +17,9 @@ from kvstore.security.caller import Caller
 ACCESS_STALENESS_S_MAX: Final = 1.0
 """A change of users reaches all connected nodes within this time (docs/operate/security.md)."""
 
+LoggedRead = tuple[str | None, str, bool]
+"""Who has read the users, the id of their token, and whether they asked for token hashes."""
+
 
 @dataclass(frozen=True, slots=True)
 class CallerContext:
@@ -45,8 +48,8 @@ class CallerContext:
     """For an admin call: checks the caller against the latest users. Raises CallFailed."""
     ranges: list[KeyRange] | None = field(default=None, compare=False)
     """The key ranges that a long-running call keeps reading."""
-    logged_reads: set[bool] = field(default_factory=set, compare=False)
-    """For each logged read of this version of the users: whether it included token hashes."""
+    logged_reads: set[LoggedRead] = field(default_factory=set, compare=False)
+    """The reads of this version of the users that the audit log already has."""
 
     @property
     def is_cluster_member(self) -> bool:

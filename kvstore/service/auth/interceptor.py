@@ -49,6 +49,7 @@ from kvstore.service.auth.caller_context import (
     ACCESS_STALENESS_S_MAX,
     CALLER_CONTEXT,
     CallerContext,
+    LoggedRead,
     is_member,
 )
 from kvstore.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
@@ -122,6 +123,8 @@ class AuthInterceptor:
         self._checked_access = meta.access
         """The users and roles against which the calls in `_long_calls` were last checked."""
         self._long_calls: dict[Context, tuple[str, CallerContext]] = {}
+        self._forwarded_reads: tuple[Access, set[LoggedRead]] = meta.access, set()
+        """A version of the users, and the logged reads of it that other nodes have forwarded."""
         self.certificates: Final = UserCertificates(self._is_user)
 
     def _is_user(self, name: str) -> bool:
@@ -293,7 +296,13 @@ class AuthInterceptor:
             is_anonymous,
             is_unknown,
             is_forwarded=forwarded_user is not None,
+            logged_reads=set() if forwarded_user is None else self._forwarded_reads_of(access),
         )
+
+    def _forwarded_reads_of(self, access: Access) -> set[LoggedRead]:
+        if self._forwarded_reads[0] is not access:
+            self._forwarded_reads = access, set()
+        return self._forwarded_reads[1]
 
     async def _authorize(self, path: str, context: Context) -> CallerContext:
         """Checks that the caller may make the RPC `path`, and returns its identity. Raises

@@ -415,20 +415,33 @@ async def test_repeated_reads_of_unchanged_users_are_logged_once_for_each_connec
 
 
 @pytest.mark.parametrize(
-    ("method", "message", "events"),
+    ("method", "message", "repeated"),
     [("GetAccess", GetAccessRequest(), []), ("Reshape", Empty(), ["admin call"])],
 )
-async def test_a_forwarded_call_logs_no_second_login_and_no_second_read_of_the_users(
-    door: AuthHarness, monkeypatch: pytest.MonkeyPatch, method: str, message: Any, events: list[str]
+async def test_forwarded_calls_log_no_login_and_each_version_of_the_users_once(
+    door: AuthHarness,
+    monkeypatch: pytest.MonkeyPatch,
+    method: str,
+    message: Any,
+    repeated: list[str],
 ) -> None:
+    """The node that forwards a call may still run with --auth off, and then logs nothing."""
     path = f"/kvstore.v1.Admin/{method}"
     handler = Handler(lambda _request, _call: asyncio.sleep(0), bytes, bytes)
     serve = door.interceptor.wrap_methods({path: handler})[path].serve
+
+    async def events_of(user: str) -> list[str]:
+        with capture_logs() as logs:
+            monkeypatch.setattr(audit, "_log", audit.new_logger())
+            await serve(message, Call(Caller("a", node="n1"), forwarding_login(user).headers))
+        return [each["event"] for each in logs]
+
+    door.meta.access = Access(9, ROLES, [User(name, ("admin",), ()) for name in ("alice", "bob")])
+    assert await events_of("alice") == ["admin call"]
+    assert await events_of("alice") == repeated
+    assert await events_of("bob") == ["admin call"]
     door.meta.give("alice", "admin")
-    with capture_logs() as logs:
-        monkeypatch.setattr(audit, "_log", audit.new_logger())
-        await serve(message, Call(Caller("a", node="n1"), forwarding_login("alice").headers))
-    assert [each["event"] for each in logs] == events
+    assert await events_of("alice") == ["admin call"]
 
 
 async def test_the_certificate_of_a_connection_is_watched_until_its_user_is_removed(
