@@ -204,7 +204,7 @@ def read_certificates(path: str | os.PathLike[str]) -> list[x509.Certificate]:
             found: list[x509.Certificate] = x509.load_pem_x509_certificates(read_small_file(path))
     except OSError as problem:
         raise ConfigurationError(f"{os.fspath(path)}: {problem.strerror}") from None
-    except ValueError:
+    except (ValueError, x509.InvalidVersion):
         raise ConfigurationError(f"{os.fspath(path)} has no certificate in PEM form") from None
     return found
 

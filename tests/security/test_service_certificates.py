@@ -7,13 +7,14 @@ import time
 from pathlib import Path
 
 import pytest
-from cryptography.hazmat.primitives.serialization import Encoding
 
 from kvstore.cli.service_certificates import ServiceCertificates
-from kvstore.security.certificates import read_certificates
 from kvstore.security.expiry import DAY_S
 from kvstore.security.tls import Tls
 from tests.support.certs import Certs
+
+VERSION_3 = b"\xa0\x03\x02\x01\x02"
+"""The version field of an X.509 certificate, in DER."""
 
 
 def days_left(watched: ServiceCertificates) -> dict[str, int]:
@@ -71,14 +72,21 @@ def test_a_ca_file_that_only_openssl_can_read_stops_no_service(tmp_path: Path) -
     assert days_left(ServiceCertificates({"client": certs.files("ada")}, print)) == {}
 
 
+def test_a_ca_of_x509_version_2_stops_no_service(tmp_path: Path) -> None:
+    certs = Certs(tmp_path)
+    der = ssl.PEM_cert_to_DER_cert(certs.read("ca.pem").decode())
+    old = ssl.DER_cert_to_PEM_cert(der.replace(VERSION_3, VERSION_3[:-1] + b"\x01", 1))
+    (certs.folder / "ca.pem").write_bytes(certs.read("ca.pem") + old.encode())
+    assert days_left(ServiceCertificates({"client": certs.files()}, print)) == {}
+
+
 def test_an_old_ca_with_a_negative_serial_number_causes_no_python_warning(
     tmp_path: Path, recwarn: pytest.WarningsRecorder
 ) -> None:
     """The bundles of operating systems have such CAs, and the warning would break a JSON log."""
     certs = Certs(tmp_path)
-    (ca,) = read_certificates(certs.folder / "ca.pem")
-    der = ca.public_bytes(Encoding.DER)
-    start = der.index(b"\xa0\x03\x02\x01\x02") + 7  # after the version, and the serial's header
+    der = ssl.PEM_cert_to_DER_cert(certs.read("ca.pem").decode())
+    start = der.index(VERSION_3) + len(VERSION_3) + 2  # after the serial number's tag and length
     old = ssl.DER_cert_to_PEM_cert(der[:start] + b"\x81" + der[start + 1 :])
     (certs.folder / "ca.pem").write_bytes(certs.read("ca.pem") + old.encode())
     assert days_left(ServiceCertificates({"client": certs.files()}, print)) == {"client ca": 3650}
