@@ -122,7 +122,7 @@ def _run_lines(shell: _Shell, stops_at_failure: bool, keep_history: bool) -> int
 def _code_of_early_end(code: int, read: Callable[[], str | None]) -> int:
     """Returns the exit code of a script that a command has ended with `code`. Lost output counts as
     success only if `read` has no further command."""
-    lines = (line.strip() for line in iter(read, None))
+    lines = (line.strip().removeprefix("kvstore ") for line in iter(read, None))
     commands = (line for line in lines if line and not line.startswith("#"))
     if code != ExitCode.OUTPUT_LOST or next(commands, "exit") in ("exit", "quit"):
         return code

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
-import stat
 import sys
 from argparse import Action, Namespace
-from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from kvstore.cli.admin.rotation import rotating_alone
 from kvstore.cli.options import Options, Output, write_rows
 from kvstore.cli.parser import Parser
 from kvstore.console.printing import (
@@ -22,7 +20,7 @@ from kvstore.console.printing import (
 from kvstore.errors import ConfigurationError, InvalidArgument, KVStoreError, Outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable
 
     from kvstore.client import AsyncClient
     from kvstore.client.admin.access import UserManager
@@ -111,7 +109,7 @@ def add_token(parser: Parser) -> None:
 
     examples:
       kvstore user token alice > new.token && mv new.token alice.token
-      kvstore user token alice --revoke-others > new.token && mv new.token alice.token
+      f=$(mktemp -p .) && kvstore user token alice --revoke-others > "$f" && mv "$f" alice.token
       kvstore user token alice --revoke 0123456789abcdef
 
     With --revoke, the exit code is 5 if there is nothing to revoke. If the outcome is unknown, the
@@ -189,39 +187,13 @@ def _replace_tokens(options: Options, user: str) -> None:
                 print_message("the printed token is not valid, and no token was revoked")
             raise
 
-    caller = _with_current_token(options)
-    try:
-        with _locking_output_file():
+    with rotating_alone(options) as caller:
+        try:
             caller.run(deliver_and_store)
-    except (TokenInDoubt, KeyboardInterrupt) as problem:
-        if isinstance(problem, KeyboardInterrupt) or not _is_stored(options, token):
-            print_message(_KEEP_BOTH)
-            raise
-
-
-def _with_current_token(options: Options) -> Options:
-    """Returns options that do not reload the token file, which this command may be printing to."""
-    from kvstore.security.login import parse_bearer_token, with_token  # noqa: PLC0415
-
-    if not options.token_file or options.login_token is None:
-        return options
-    ((_name, authorization),) = with_token(options.login_token).headers
-    return replace(options, token=parse_bearer_token(authorization), token_file=None)
-
-
-@contextmanager
-def _locking_output_file() -> Iterator[None]:
-    """Lets rotations that print to the same file run one after the other. Otherwise a rotation that
-    is then refused could overwrite the only valid token."""
-    with ExitStack() as locks:
-        with suppress(OSError):  # such as a file system without locks
-            if sys.platform != "win32" and stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
-                import fcntl  # noqa: PLC0415 - platform-dependent
-
-                # Unlike flock, lockf does not wait for a script that runs under flock(1).
-                fcntl.lockf(sys.stdout, fcntl.LOCK_EX)
-                locks.callback(fcntl.lockf, sys.stdout, fcntl.LOCK_UN)
-        yield
+        except (TokenInDoubt, KeyboardInterrupt) as problem:
+            if isinstance(problem, KeyboardInterrupt) or not _is_stored(options, token):
+                print_message(_KEEP_BOTH)
+                raise
 
 
 def _deliver_token(options: Options, user: str, token: str) -> None:

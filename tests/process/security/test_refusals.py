@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import json
 import re
 import shlex
@@ -212,6 +213,7 @@ def test_a_token_is_printed_although_the_outcome_of_its_creation_was_unknown(
     [
         ("twice", "for _ in 1 2; do ({rotate} > new.token && mv new.token token) & done; wait"),
         ("closed", "! {rotate} >&-"),
+        ("piped", "{rotate} --token-file <(cat token) > new.token && mv new.token token"),
     ],
 )
 def test_an_admin_who_rotates_their_token_is_left_with_one_that_works(
@@ -221,6 +223,19 @@ def test_an_admin_who_rotates_their_token_is_left_with_one_that_works(
     rotate = shlex.join([sys.executable, "-m", "kvstore", *words])
     subprocess.run(["bash", "-c", script.format(rotate=rotate)], cwd=site.folder, check=True)
     assert site.run("user list", (site.folder / "token").read_text()).code == 0
+
+
+def test_a_rotation_does_not_wait_forever_for_a_stopped_one(site: Site) -> None:
+    words = site.words("user token patient --revoke-others", site.add_user("patient", "--admin"))
+    with (site.folder / "log").open("a") as log:
+        fcntl.lockf(log, fcntl.LOCK_EX)
+        rotate = [sys.executable, "-m", "kvstore", *words, "--timeout=5"]
+        subprocess.run(rotate, stdout=log, check=True, timeout=TIMEOUT_S)
+    assert site.run("user list", (site.folder / "log").read_text()).code == 0
+
+
+def test_a_rotation_with_an_empty_token_file_is_an_error_of_usage(site: Site) -> None:
+    assert site.run("user token admin --revoke-others", "").code == 2
 
 
 def test_a_node_that_stops_logs_the_repeats_that_it_has_counted(site: Site) -> None:
