@@ -154,6 +154,16 @@ def test_a_flag_replaces_the_guess_and_its_message(command, tmp_path, text, flag
     assert (json.loads(finished.out)["value"], finished.err) == (value, "")
 
 
+@pytest.mark.parametrize(
+    ("name", "options", "reason"),
+    [("a.jsonl", (), "not for JSON"), ("a.csv", ("--delimiter", " "), "remove the delimiter")],
+)
+def test_stripping_is_refused_where_it_cannot_work(command, tmp_path, name, options, reason):
+    (path := tmp_path / name).write_text('{"key": "a", "value": " 1"}')
+    finished = command("import", str(path), "--dry-run", "--strip-spaces", *options)
+    assert (finished.code, reason in finished.err) == (2, True)
+
+
 def test_only_the_columns_that_an_import_uses_need_names_of_their_own(tmp_path):
     path, text = tmp_path / "a.csv", "id,note,note,,,name\n1,a,b,c,d,Ada\n"
     assert read(path, text, key="id", value="name") == {"1": "Ada"}

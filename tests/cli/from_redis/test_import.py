@@ -16,6 +16,7 @@ from redis.asyncio import Redis as AsyncRedis
 
 from kvstore import AsyncClient, Client, LocalCluster, Unavailable
 from kvstore.cli.files import redis_import
+from kvstore.console.printing import OutputLost
 from kvstore.datatools.from_redis import spool
 from kvstore.datatools.from_redis.source import RedisSource
 from kvstore.datatools.from_redis.target import STAGING, GatewayTarget
@@ -91,6 +92,20 @@ def test_verify_lists_each_change_and_a_second_run_copies_only_those(
     assert (run(), run.counts) == (0, {"copied": 11, "deleted": 3, "unchanged": keys - 13})
     assert (gateway.contents(), gateway.contents(15)) == (source.contents(), {})
     assert run("--verify") == 0
+
+
+def test_an_import_whose_output_is_lost_does_not_claim_to_be_done(
+    run: Import, source: Server, gateway: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lose(_line: str) -> None:
+        raise OutputLost(OSError("No space left on device"))
+
+    source.db().mset({"changed": 1, "stays": 1})
+    run()
+    gateway.db().set("changed", "by a program")
+    source.db().delete("changed")
+    monkeypatch.setattr(redis_import, "write_line", lose)
+    assert (run.plain().code, run.plain("--verify").code) == (4, 8)
 
 
 def test_a_key_is_deleted_only_while_it_has_a_value_that_an_import_wrote(
