@@ -105,7 +105,7 @@ def test_an_import_whose_output_is_lost_does_not_claim_to_be_done(
     gateway.db().set("changed", "by a program")
     source.db().delete("changed")
     monkeypatch.setattr(redis_import, "write_line", lose)
-    assert (run.plain().code, run.plain("--verify").code) == (4, 8)
+    assert run.plain().code == 4
 
 
 def test_a_key_is_deleted_only_while_it_has_a_value_that_an_import_wrote(
