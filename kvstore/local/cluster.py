@@ -295,8 +295,8 @@ class LocalCluster:
         state, _node = self._find(node_id)
 
         def stop() -> None:
-            if self.process_state(node_id) is not ProcessState.DOWN:
-                self.stop(node_id)
+            with locked(self.data_dir):  # a node that the cluster has removed may be exiting
+                _terminate_all([self._find(node_id)[1]])
 
         tls = optional_tls_of(state)
         remove_node(self.endpoints, node_id, stop, self._ready_timeout_s, self._progress, tls)

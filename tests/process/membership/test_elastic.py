@@ -7,10 +7,12 @@ import contextlib
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from kvstore import AsyncClient, Client, InvalidArgument, LocalCluster
+from kvstore.local.state import locked
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -93,6 +95,23 @@ def test_a_cluster_grows_and_shrinks_again_under_load() -> None:
         cluster.start("n3")
         assert client.status().is_healthy
         assert cluster.node_ids == ("n2", "n3", "n4")
+
+
+def test_a_node_may_exit_just_before_its_removal_stops_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node exits when it learns that `kvstore node remove` has removed it."""
+
+    @contextlib.contextmanager
+    def exiting_first(folder: Path) -> Iterator[None]:
+        monkeypatch.undo()
+        cluster.kill("n2")
+        with locked(folder):
+            yield
+
+    with LocalCluster(1, partitions=1, replicas=1) as cluster:
+        cluster.add("n2")
+        monkeypatch.setattr("kvstore.local.cluster.locked", exiting_first)
+        cluster.remove("n2")
+        assert cluster.node_ids == ("n1",)
 
 
 def test_a_single_node_cluster_grows_to_its_replication_factor_under_load() -> None:
