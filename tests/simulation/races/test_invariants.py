@@ -67,7 +67,7 @@ def test_t6_a_transaction_that_only_reads_shows_one_moment(seed):
 
 
 def test_s1_a_snapshot_shows_all_partitions_at_one_moment(seed):
-    search(seed, c.snapshot, c.put, episodes=50, calls=14, faults=[f.late_message])
+    search(seed, c.snapshot, c.put, episodes=150, calls=14, faults=[f.late_message])
 
 
 def test_s2_a_snapshot_has_exactly_the_committed_transactions(seed):
