@@ -32,9 +32,9 @@ COMPILED_PYTHON := "$(CURDIR)/$(COMPILED)/venv/bin/python"
 RUN_COMPILED := cd $(COMPILED) && $(COMPILED_PYTHON) -m
 SOURCES := $(shell find cluster kvstore -name '*.py')
 
-# The earlier release that current nodes must work with, as a commit of this repository: 0.13.0.
-# For 0.12.0: make test-upgrade RELEASE=32e0b97a
-RELEASE := 728fc633
+# The earlier release that current nodes must work with, as a commit of this repository: 0.14.0.
+# For 0.13.0: make test-upgrade RELEASE=728fc633
+RELEASE := 6ba6cf8c
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := "$(CURDIR)/$(RELEASED)/venv/bin/python"
 # Selects among the tests of make test-upgrade, as pytest's -k does.
@@ -300,7 +300,7 @@ test-installation: $(READY_DEV) ### Run the README's commands with the wheel, an
 test-kubernetes: $(READY_DEV) ### Run the Helm chart in Kubernetes while a client writes (25 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
 	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" -a -n "$(RELEASED_IMAGE)" || { echo "name a \
 	context of kubectl, two images of this checkout, and one of commit $(RELEASE): make $@ \
-	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.13.0" >&2; exit 2; }
+	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.14.0" >&2; exit 2; }
 	KUBERNETES_TEST_CONTEXT=$(CONTEXT) KUBERNETES_TEST_IMAGE=$(IMAGE) KUBERNETES_TEST_NEXT_IMAGE=$(NEXT_IMAGE) \
 		KUBERNETES_TEST_RELEASE=$(RELEASE) KUBERNETES_TEST_RELEASED_IMAGE=$(RELEASED_IMAGE) \
 		$(BIN)/python -m pytest tests/kubernetes -m chaos -s -vv --durations=0

@@ -82,7 +82,11 @@ V0_10: Final = Release("0.10.0", "305b061d", level=7)
 V0_11: Final = Release("0.11.0", "aebcd7a3", level=8)
 V0_12: Final = Release("0.12.0", "32e0b97a", level=8)
 V0_13: Final = Release("0.13.0", "728fc633", level=8)
-RELEASES: Final = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8, V0_9, V0_10, V0_11, V0_12, V0_13)
+V0_14: Final = Release("0.14.0", "6ba6cf8c", level=8)
+RELEASES: Final = (
+    *(V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7),
+    *(V0_8, V0_9, V0_10, V0_11, V0_12, V0_13, V0_14),
+)
 
 RELEASE: Final = {each.commit: each for each in RELEASES}[
     os.environ.get("RELEASED_COMMIT", RELEASES[-1].commit)
@@ -92,9 +96,13 @@ RELEASED: Final = os.environ.get("KVSTORE_RELEASED_PYTHON", "")
 """The interpreter of the environment in which `RELEASE` is installed."""
 
 
-def for_releases_since(first: Release) -> pytest.MarkDecorator:
-    """Runs a test with `first` and with each later release."""
-    releases = RELEASES[RELEASES.index(first) :]
+def for_releases_since(first: Release, *, having: str = "records.json") -> pytest.MarkDecorator:
+    """Runs a test with `first`, and with each later release that has recorded the file `having`.
+
+    A release need not record Redis data or a continuous backup if their formats have not changed.
+    """
+    later = RELEASES[RELEASES.index(first) + 1 :]
+    releases = [first, *(each for each in later if (each.folder / having).exists())]
     return pytest.mark.parametrize("release", releases, ids=lambda release: release.version)
 
 

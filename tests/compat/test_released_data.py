@@ -105,7 +105,7 @@ def _redis_of(release: Release, folder: Path) -> Iterator[Redis]:
         yield redis
 
 
-@for_releases_since(V0_3)
+@for_releases_since(V0_3, having="redis.json")
 def test_redis_data_of_a_release_can_be_read_and_changed(release: Release, tmp_path: Path) -> None:
     stored = release.read("redis")
     with _redis_of(release, tmp_path) as redis:
@@ -117,7 +117,7 @@ def test_redis_data_of_a_release_can_be_read_and_changed(release: Release, tmp_p
         assert redis.xadd("stream:large", {"n": 1}, id="9000-0") == b"9000-0"
 
 
-@for_releases_since(V0_4)
+@for_releases_since(V0_4, having="redis.json")
 def test_consumer_groups_hyperloglogs_and_places_of_a_release_still_work(
     release: Release, tmp_path: Path
 ) -> None:
@@ -166,7 +166,7 @@ def test_a_backup_of_a_release_is_restored_completely(
             _assert_has_all_values(kv, release)
 
 
-@for_releases_since(V0_4)
+@for_releases_since(V0_4, having="archive.tar.xz")
 @pytest.mark.parametrize(("is_at_time", "archived"), [(True, b"step 2"), (False, b"step 3")])
 def test_a_continuous_backup_of_a_release_is_restored_to_a_time_and_to_its_end(
     release: Release, is_at_time: bool, archived: bytes, tmp_path: Path, command: Command
@@ -182,7 +182,7 @@ def test_a_continuous_backup_of_a_release_is_restored_to_a_time_and_to_its_end(
             _assert_has_all_values(kv, release)
 
 
-@for_releases_since(V0_4)
+@for_releases_since(V0_4, having="archive.tar.xz")
 def test_a_continuous_backup_of_a_release_shows_what_a_key_held(
     release: Release, tmp_path: Path, command: Command
 ) -> None:
