@@ -26,7 +26,14 @@ from kvstore.local.certs import (
 from kvstore.local.continuous_backup import stop_backup
 from kvstore.local.gateways import GATEWAY_FOLDERS, GATEWAYS, HTTP, REDIS, redis_prefix
 from kvstore.local.health import HealthProbe
-from kvstore.local.launch import check_port, check_settings, launch, log_file, read_log
+from kvstore.local.launch import (
+    check_port,
+    check_settings,
+    has_outdated_data,
+    launch,
+    log_file,
+    read_log,
+)
 from kvstore.local.new_node import new_node, was_admitted
 from kvstore.local.plan import LaunchPlan, stringify_settings
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, state_of, wait_until
@@ -53,6 +60,9 @@ if TYPE_CHECKING:
     from kvstore.local.network import FaultyNetwork
 
 _STOP_TIMEOUT_S: Final = 20.0
+_LEFT_RUNNING: Final = (
+    "some nodes have outdated data, so all keep running for `kvstore recover --rolled-back`"
+)
 _ONLY_INITIAL_NODES: Final = (
     "network_faults works only with a cluster's initial nodes, and without `places`: create the"
     " cluster with all its nodes, or without network_faults"
@@ -188,7 +198,8 @@ class LocalCluster:
 
         Returns False if no node was down. Raises ConfigurationError if the directory, ports or
         configuration are unusable. Raises Unavailable if a node exits during startup, or the
-        cluster does not serve in time.
+        cluster does not serve in time. The nodes are then stopped again, unless some have outdated
+        data, which only a recovery of the running nodes can mend.
         """
         folder = self._make_folder()
         with locked(folder):
@@ -218,7 +229,9 @@ class LocalCluster:
             self.wait_ready(self._ready_timeout_s)
             if down and is_secure(state):
                 create_admin_user(state)
-        except BaseException:
+        except BaseException as problem:
+            if isinstance(problem, Unavailable) and has_outdated_data(folder, state):
+                raise Unavailable(f"{_LEFT_RUNNING}: {problem}") from None
             _terminate_all(down)
             raise
         return bool(down)

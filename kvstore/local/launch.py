@@ -64,6 +64,11 @@ def read_log(folder: Path, node_id: str, lines: int | None = None) -> str:
         return ""
 
 
+def has_outdated_data(folder: Path, state: LocalClusterState) -> bool:
+    """Returns whether any node has marked its data as an outdated copy."""
+    return any(Path(folder, each, DATA_FOLDER, "log", "outdated").exists() for each in state.nodes)
+
+
 def check_settings(folder: Path, state: LocalClusterState) -> None:
     """Raises ConfigurationError if any node would reject its settings."""
     from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - slow to load

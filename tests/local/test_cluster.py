@@ -293,3 +293,18 @@ def test_the_exit_of_a_forked_child_does_not_stop_its_parents_cluster() -> None:
     state, folder = finished.stdout.split()
     assert state == "running"
     assert not Path(folder).exists()
+
+
+def test_up_leaves_outdated_nodes_running_for_their_recovery(
+    command: Command, folder: Path
+) -> None:
+    cluster = LocalCluster(3, partitions=1, data_dir=folder)
+    cluster.up()
+    cluster.down()
+    for node in ("n1", "n2"):
+        (folder / node / "data/log/outdated").write_text("node n3 has seen newer data")
+    with pytest.raises(Unavailable, match="keep running for `kvstore recover --rolled-back`"):
+        LocalCluster(data_dir=folder, ready_timeout_s=0.1).up()
+    flags = ("--endpoints", cluster.endpoints, "--timeout", "60")
+    assert command("recover", "--rolled-back", "--yes", *flags).code == 0
+    cluster.wait_ready()
