@@ -47,7 +47,7 @@ class LogProgress:
     """The latest runs, oldest first. The last is the current one."""
     synced_batch: int
     served_run: int = 0
-    """The id of the last run in which all groups of the node had a leader."""
+    """The id of the last run in which the node has known a leader of the meta group."""
 
     def writer_of(self, batch: int) -> int:
         """Returns the id of the run that wrote `batch`, or 0 if that run is not listed."""
@@ -68,8 +68,8 @@ class Verdict(Enum):
     CURRENT = auto()
     OUTDATED = auto()
     GONE_ON = auto()
-    """The log is outdated, but the cluster has since run with it. Stopping its node would no longer
-    save any write."""
+    """The log is outdated, but the meta group has since had a leader with it. Stopping its node
+    would halt a cluster that has gone on."""
 
 
 def compare(progress: LogProgress, watermark: Watermark, *, lacks_recovery: bool) -> Verdict:

@@ -48,6 +48,7 @@ def add_simulate(parser: Parser) -> None:
       thin-links  like mixed, beside large values; keys must be served while a fault lasts
       upgrade     like mixed, while nodes of older releases are replaced
       progress    no faults; a crowd keeps a key busy, and other calls must get a turn
+      clones      crashes and pauses, while a clone of all volumes calls the cluster
       recovery    a majority is lost; kvstore recover is killed at any step and repeated
 
     examples:

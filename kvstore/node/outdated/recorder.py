@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from kvstore.cluster.ids import META_GROUP
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.node.outdated.files import SavedWatermarks
 from kvstore.replica.host import Host
@@ -68,16 +69,21 @@ class WatermarkRecorder:
         if self._saved is not None and progress.synced_batch != self._log.synced_batch:
             progress = replace(progress, synced_batch=self._log.synced_batch)
         run = progress.runs[-1].id
-        if progress.served_run != run and self._has_all_leaders():
+        if progress.served_run != run and self._has_meta_leader():
             progress = replace(progress, served_run=run)
             self._due_tick = 0
         self._watermarks.progress = progress
 
-    def _has_all_leaders(self) -> bool:
+    def _has_meta_leader(self) -> bool:
+        """Returns whether the cluster has gone on with this node's data.
+
+        Only the meta group speaks for the cluster. A partition may have a leader while most nodes
+        are down, and may lack one while most nodes serve.
+        """
         cluster_map = self._host.meta.map
         if cluster_map is None or len(cluster_map.voters) == 1:
             return False  # a sole voter elects itself, which proves nothing about its cluster
-        return all(replica.leader is not None for replica in self._host.replicas.values())
+        return self._host.replicas[META_GROUP].leader is not None
 
     def _current(self) -> SavedWatermarks:
         progress = self._watermarks.progress

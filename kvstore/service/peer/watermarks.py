@@ -12,6 +12,10 @@ and its own log against the watermark that the peer reports. The node with the w
 | the same, but at a retired address | leaves its groups | refuses it, once it has a leader |
 | the same, but the witness finds no leader | refuses the witness | exits after 15 s |
 | possibly the last copy of some data | is not checked | keeps no watermark |
+
+A node of a cloned cluster has seen newer data too, but those of the clone. It is no witness, and is
+only refused. Two signs give it away: it is a second process of a peer that is in contact, or its
+own log lacks a watermark as well. A rollback never makes two logs lack each other's watermarks.
 """
 
 from __future__ import annotations
@@ -99,38 +103,40 @@ class PeerWatermarks:
             self._is_checked[peer] = not why_data_is_needed(cluster_map, peer)
         return self.by_replica.get(peer) if self._is_checked[peer] else None
 
-    def check_own_log(
-        self, sender: ReplicaId, handshake: PeerHandshake
+    def check_logs(
+        self, sender: ReplicaId, handshake: PeerHandshake, *, is_second_process: bool = False
     ) -> HandshakeRejection | None:
-        """Rejects `sender` if this node's log lacks the watermark in its `handshake`."""
-        cluster_map, watermark = self._map, handshake.receiver_watermark
-        if watermark is None:
-            return None
-        # No recovery has replaced the log of a node without a map.
-        own_recovery = cluster_map.recovery_index if cluster_map else handshake.recovery_index
-        if handshake.recovery_index < own_recovery:
-            return None  # the watermark is of the log that a recovery has replaced
-        lacks_recovery = handshake.recovery_index > own_recovery
-        verdict = compare(self.progress, watermark, lacks_recovery=lacks_recovery)
-        if verdict is Verdict.CURRENT:
-            return None
-        node = cluster_map.replica(sender) if cluster_map else None
-        reason = f"{_name_of(node, sender)} has seen newer data"
-        if verdict is Verdict.OUTDATED:
+        """Rejects `sender` if its log or this node's lacks the watermark that the other keeps.
+
+        `is_second_process` says that this node is in contact with another process of `sender`.
+        """
+        own, peer = self._judge_own(handshake), self._judge_peer(sender, handshake)
+        node = self._map.replica(sender) if self._map else None
+        if own is Verdict.CURRENT:
+            return self._check_peer_log(sender, node, handshake.address, peer, is_second_process)
+        name = _name_of(node, sender)
+        if is_second_process or peer is not Verdict.CURRENT:
+            return HandshakeRejection(f"{name} has run with another copy of this node's data")
+        reason = f"{name} has seen newer data"
+        if own is Verdict.OUTDATED:
             self._on_outdated(reason)
         return HandshakeRejection(reason)
 
-    def check_peer_log(
-        self, sender: ReplicaId, handshake: PeerHandshake
+    def _check_peer_log(
+        self,
+        sender: ReplicaId,
+        node: NodeInfo | None,
+        address: str,
+        verdict: Verdict,
+        is_second_process: bool,
     ) -> HandshakeRejection | None:
-        """Rejects `sender` if its log lacks its watermark."""
-        verdict = self._judge(sender, handshake)
-        if verdict is Verdict.CURRENT or self._map is None:
+        """Acts on the `verdict` about the log of `sender`, which announces `address`."""
+        if verdict is Verdict.CURRENT:
             return None
-        node, address = self._map.replica(sender), handshake.address
         name = _name_of(node, sender)
         reason = f"{name} {OUTDATED_COPY}"
-        if verdict is Verdict.GONE_ON:
+        # A second process may have gone on in a clone, but not in this node's cluster.
+        if verdict is Verdict.GONE_ON and not is_second_process:
             if node is not None and node.address == address:
                 return self._give_up_watermark(sender, name)
             # The sender is an old machine, or the cluster has gone on at new addresses. Only a
@@ -172,7 +178,20 @@ class PeerWatermarks:
         if watermark is not None and (before is None or watermark.batch > before.batch):
             self.by_replica[sender] = watermark
 
-    def _judge(self, sender: ReplicaId, handshake: PeerHandshake) -> Verdict:
+    def _judge_own(self, handshake: PeerHandshake) -> Verdict:
+        """Compares this node's log with the watermark in a peer's `handshake`."""
+        cluster_map, watermark = self._map, handshake.receiver_watermark
+        # No recovery has replaced the log of a node without a map.
+        own_recovery = cluster_map.recovery_index if cluster_map else handshake.recovery_index
+        if watermark is None:
+            return Verdict.CURRENT
+        if handshake.recovery_index < own_recovery:
+            return Verdict.CURRENT  # the watermark is of the log that a recovery has replaced
+        lacks_recovery = handshake.recovery_index > own_recovery
+        return compare(self.progress, watermark, lacks_recovery=lacks_recovery)
+
+    def _judge_peer(self, sender: ReplicaId, handshake: PeerHandshake) -> Verdict:
+        """Compares the log of `sender` with the watermark that this node keeps."""
         cluster_map, progress = self._map, handshake.progress
         watermark = self.watermark_of(sender)
         if cluster_map is None or progress is None or watermark is None:

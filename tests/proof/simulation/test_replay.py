@@ -90,6 +90,6 @@ def test_profiles_use_every_fault_kind_and_no_unknown_one() -> None:
     faults = {
         name
         for name, kind in FAULT_KINDS.items()
-        if kind.profiles not in (("moves",), ("elastic",), ("settings",))
+        if kind.profiles not in (("moves",), ("elastic",), ("settings",), ("clones",))
     }
     assert set(PROFILES["everything"].fault_kinds) == faults

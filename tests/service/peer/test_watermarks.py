@@ -45,17 +45,17 @@ def test_a_watermark_from_before_a_recovery_does_not_count_against_the_new_log()
     stops = []
     watermarks = a_witness(RECOVERED, stops)
     before = replace(HANDSHAKE, receiver_watermark=SEEN)
-    assert watermarks.check_own_log(PEER, before) is None
+    assert watermarks.check_logs(PEER, before) is None
     assert not stops
 
-    assert watermarks.check_own_log(PEER, replace(before, recovery_index=1000)) is not None
+    assert watermarks.check_logs(PEER, replace(before, recovery_index=1000)) is not None
     assert stops == ["node n2 has seen newer data"]
 
 
 def test_a_witness_that_has_missed_a_recovery_neither_refuses_nor_records_the_new_log():
     watermarks = a_witness(THREE_COPIES, [])
     recovered = replace(HANDSHAKE, progress=SHORT_LOG, recovery_index=1000)
-    assert watermarks.check_peer_log(PEER, recovered) is None
+    assert watermarks.check_logs(PEER, recovered) is None
 
     longer = replace(recovered, progress=replace(SHORT_LOG, synced_batch=50))
     watermarks.record_accepted(PEER, longer)
@@ -65,19 +65,37 @@ def test_a_witness_that_has_missed_a_recovery_neither_refuses_nor_records_the_ne
 def test_a_peer_is_checked_only_while_the_newest_map_has_other_copies_of_its_data():
     watermarks = a_witness(LAST_COPY, [])
     rolled_back = replace(HANDSHAKE, progress=SHORT_LOG)
-    assert watermarks.check_peer_log(PEER, rolled_back) is None
+    assert watermarks.check_logs(PEER, rolled_back) is None
 
     watermarks.update_map(THREE_COPIES)
-    assert watermarks.check_peer_log(PEER, rolled_back).is_permanent
+    assert watermarks.check_logs(PEER, rolled_back).is_permanent
 
     watermarks.update_map(LAST_COPY)
-    assert watermarks.check_peer_log(PEER, rolled_back) is None
+    assert watermarks.check_logs(PEER, rolled_back) is None
 
 
 def test_an_overtaken_handshake_of_the_same_run_is_accepted_and_lowers_no_watermark():
     watermarks = a_witness(THREE_COPIES, [])
     overtaken = replace(HANDSHAKE, progress=LogProgress((FIRST_RUN,), synced_batch=8))
-    assert watermarks.check_peer_log(PEER, overtaken) is None
+    assert watermarks.check_logs(PEER, overtaken) is None
 
     watermarks.record_accepted(PEER, overtaken)
     assert watermarks.watermark_of(PEER) == SEEN
+
+
+def test_a_peer_whose_own_log_lacks_a_watermark_is_no_witness():
+    stops = []
+    clone = replace(HANDSHAKE, progress=SHORT_LOG, receiver_watermark=SEEN)
+    assert not a_witness(THREE_COPIES, stops).check_logs(PEER, clone).is_permanent
+    assert not stops
+
+
+def test_a_second_process_that_has_gone_on_does_not_stop_the_witness():
+    stops = []
+    watermarks = a_witness(THREE_COPIES, stops)
+    gone_on = replace(HANDSHAKE, progress=replace(SHORT_LOG, served_run=SECOND_RUN.id))
+    assert watermarks.check_logs(PEER, gone_on, is_second_process=True) is not None
+    assert not stops
+
+    assert watermarks.check_logs(PEER, gone_on) is not None
+    assert len(stops) == 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cluster.ids import META_GROUP
-from kvstore.node.outdated.files import WATERMARKS_NAME
+from kvstore.node.outdated.files import OUTDATED_NAME, WATERMARKS_NAME, write_outdated
 from tests.simulation.careless.site import a_site, edit, list_of
 from tests.simulation.outdated.volumes import (
     SAVED_S,
@@ -80,6 +80,42 @@ def test_the_newest_volume_exits_if_the_others_have_gone_on(is_clean_stop, start
         assert has_kept_its_data(newest)
         assert get(site) == "after the rollback"
         assert not any(map(is_outdated, older))
+
+
+def test_an_older_volume_at_a_new_address_exits_with_a_recovery_that_works():
+    with a_site(partitions=1) as site:
+        start_with_old_value(site)
+        oldest = site.machines[0]
+        volume = snapshot(oldest)
+        put(site, "new")
+        roll_back(oldest, volume)
+        for machine in site.machines:
+            machine.kill()
+            machine.change_address(f"{machine.name}:8001")
+        for machine in reversed(site.machines):
+            edit(machine, initial_nodes={name: f"{name}:8001" for name in list_of(*site.machines)})
+            machine.start()
+        site.until(lambda: oldest.process.advice)
+        assert "run `kvstore recover --rolled-back --lost n1`" in oldest.process.advice
+        program = site.program_at(*site.machines, timeout_s=30)
+        recover_from_rollback(site, lost=["n1"], program=program)
+        assert program.run(program.kv.get("key")) == b"new"
+
+
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["kept", "deleted"])
+def test_the_mark_that_an_older_release_has_ignored_costs_at_most_a_rebuild(is_deleted):
+    with a_site(partitions=1) as site:
+        start_with_old_value(site)
+        for machine in site.machines[:2]:  # as in an upgrade
+            site.stop(machine)
+            machine.was_rolled_back = True
+            write_outdated(machine.files, "/data/log", "a peer has seen newer data")
+            for name in (OUTDATED_NAME, WATERMARKS_NAME) * is_deleted:
+                machine.files.remove(f"/data/log/{name}")
+            machine.start()
+            site.heal()
+            assert has_kept_its_data(machine) == is_deleted
+        assert get(site) == "old"
 
 
 def test_a_running_witness_stays_if_the_cluster_has_already_brought_the_copy_up_to_date():

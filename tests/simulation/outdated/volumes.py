@@ -8,6 +8,7 @@ from kvstore.client.admin.health import summarize_health
 from kvstore.client.admin.recovery.steps import ClusterRecovery
 from kvstore.cluster.errors import OUTDATED_COPY
 from kvstore.node.outdated.recorder import SAVE_INTERVAL_MS
+from kvstore.proof.simulation.faults.context import links_between
 from kvstore.proof.simulation.node import SimulatedNode
 from tests.simulation.careless.site import Service
 
@@ -68,6 +69,37 @@ def leave_behind(site, machine):
     return old
 
 
+def clone_all_volumes(site):
+    """Starts a second cluster at new addresses, on snapshots of all volumes, and writes to it.
+
+    A firewall separates the two clusters only until the clone serves. Returns the clone's machines.
+    """
+    network, clones = site.cluster.network, []
+    addresses = {each.name: f"staging-{each.name}:7001" for each in site.machines}
+    for machine in site.machines:
+        changes = {"listen": addresses[machine.name], "initial_nodes": addresses}
+        settings = machine.settings.model_copy(update=changes)
+        clone = SimulatedNode(site.cluster, f"staging-{machine.name}", machine.replica_id, settings)
+        clone.files, clone.engine = snapshot(machine)
+        clone.was_rolled_back = True
+        clone.process = Service(site.cluster, clone)
+        site.cluster.copies[clone.name] = clone
+        site.cluster.machine_by_address[clone.original_address] = clone.name
+        clones.append(clone)
+    links = links_between([each.name for each in clones], [*addresses])
+    for link in links:
+        network.cut(*link)
+    site.start(*clones)
+    site.wait(15.0)
+    program = site.program_at(*clones, timeout_s=30)
+    for _ in range(20):  # so that its logs are longer than the original's
+        program.run(program.kv.put("key", "staging"))
+    site.wait(SAVED_S)
+    for link in links:
+        network.heal(*link)
+    return clones
+
+
 def block_calls_to_own_address(site):
     """Puts all nodes behind a NAT through which they cannot reach themselves."""
     network, send = site.cluster.network, site.cluster.network.send_packet
@@ -97,9 +129,9 @@ def status_text(site):
     return text
 
 
-def recover_from_rollback(site, lost=()):
+def recover_from_rollback(site, lost=(), program=None):
     """Runs `kvstore recover --rolled-back`."""
-    program = site.program(timeout_s=30)
+    program = program or site.program(timeout_s=30)
     recovery = ClusterRecovery(
         program.kv._core, lost, lambda: program.wall_ms() * 1000, is_rolled_back=True
     )

@@ -14,6 +14,7 @@
   dead or replaced; rebalancing is paused.
 - Copied data: a second process with the data of a node starts beside it, at another address or with
   the same settings. A copy starts when it is outdated, in the node's place or beside it.
+- Clones (profile `clones`): all volumes run as a second cluster, whose last node calls the first.
 - Clients: cancel calls, have short deadlines, vanish and return.
 - Moves: partitions get other members, and some moves are reverted (profile `moves`).
 - Snapshots (profile `transfers`): moves with slow snapshots, whose receivers and senders are killed
@@ -156,6 +157,12 @@ PROFILES: Final = {
         ),
         FaultProfile(
             "coordination", _BASIC_KINDS, noisy_network=True, workers=WorkerWorkloads.COORDINATION
+        ),
+        FaultProfile(
+            "clones",
+            _kinds_of("crashes", "pauses", "clones"),
+            required_kinds=("cloned cluster",),
+            upgrade_share=0.0,
         ),
         FaultProfile("recovery", (), noisy_network=True, is_disaster=True),
         FaultProfile("progress", (), workers=WorkerWorkloads.CONTENTION, upgrade_share=0.0),
