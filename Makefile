@@ -56,7 +56,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos chaos-proxies chaos-redis chaos-gateways chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage chaos-year simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos chaos-proxies chaos-redis chaos-gateways chaos-coarse-clocks chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage chaos-year simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 # Two hash signs describe an everyday target, and three describe one that only help-all lists.
 EVERYDAY := \#\#
@@ -180,6 +180,9 @@ chaos-redis: $(READY_DEV) ### Kill nodes and Redis gateways under MULTI, scripts
 
 chaos-gateways: $(READY_DEV) ### Simulate two Redis gateways under faults, and clients with local caches, in 250 seeds (10 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/gateways -m chaos
+
+chaos-coarse-clocks: $(READY_DEV) ### Simulate clients with the coarse clock of Windows, in 40 seeds (2 minutes)
+	$(PYTEST) --numprocesses $(JOBS) tests/simulation/test_coarse_clocks.py -m chaos
 
 chaos-races: $(READY_DEV) ### Search for orders of messages that break the invariants of transactions, snapshots, TTLs and fences (15 minutes)
 	$(PYTEST) --numprocesses $(JOBS) tests/simulation/races -m chaos

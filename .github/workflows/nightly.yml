@@ -25,6 +25,7 @@ jobs:
           - chaos-proxies
           - chaos-redis
           - chaos-gateways
+          - chaos-coarse-clocks
           - chaos-races
           - chaos-docker
           - chaos-compose

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from typing import Final
 
 from kvstore.client.consistency import Receipt
@@ -165,9 +165,11 @@ class InitialScan:
                 has_space = self._inbox.put((self._as_change(row),))
                 self._position.covered = row[0]
                 if not has_space:
-                    with suppress(TimeoutError):
+                    try:
                         async with asyncio.timeout_at(until_s):
                             await self._inbox.wait_for_space()
+                    except TimeoutError:  # a coarse clock may not have reached `until_s` yet
+                        return False
                 if loop.time() > until_s:
                     return False
                 row = await anext(scan, None)

@@ -28,7 +28,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.simulation.config import FaultProfile, WorkerWorkloads
+from kvstore.proof.simulation.config import WINDOWS_TICK_S, FaultProfile, WorkerWorkloads
 from kvstore.proof.simulation.faults import (  # noqa: F401 - for KINDS
     addresses,
     copies,
@@ -59,7 +59,9 @@ PROFILES: Final = {
         FaultProfile("disk", _kinds_of("disk")),
         FaultProfile("crashes", _kinds_of("crashes")),
         FaultProfile("pauses", _kinds_of("pauses")),
-        FaultProfile("clocks", _kinds_of("clocks"), drifting_clocks=True),
+        FaultProfile(
+            "clocks", _kinds_of("clocks"), drifting_clocks=True, client_tick_s=WINDOWS_TICK_S
+        ),
         FaultProfile(
             "moves",
             (*_BASIC_KINDS, *_kinds_of("moves")),
