@@ -48,8 +48,12 @@ def add_lock(parser: Parser) -> None:
     the lock expires.
 
     On Linux, signals do not reach the processes of another user, as under sudo. Descendants that
-    outlive COMMAND after SIGINT get SIGTERM 5 s later. On other systems, signals reach the process
-    group of COMMAND, or in a terminal only COMMAND.
+    outlive COMMAND after SIGINT get SIGTERM 5 s later. On other Unix systems, signals reach the
+    process group of COMMAND, or in a terminal only COMMAND.
+
+    On Windows, the lock is held until all descendants have exited too. Ctrl-C reaches them through
+    the console, and those that then outlive COMMAND are killed 5 s later. If the lock is lost, all
+    of them are killed at once.
     """
     parser.add_argument("name", metavar="NAME", type=argument_bytes, help="The key of the lock.")
     parser.add_argument(
@@ -116,7 +120,10 @@ async def _run_command(args: Namespace, term: Term) -> int:
     """Runs the command until it exits or the lock is lost, and returns the exit code."""
     import asyncio  # noqa: PLC0415 - not for --help
 
-    from kvstore.cli.keys.lock_job import Job  # noqa: PLC0415
+    if os.name == "posix":
+        from kvstore.cli.keys.lock_job import Job  # noqa: PLC0415
+    else:
+        from kvstore.cli.keys.lock_job_windows import Job  # type: ignore[assignment]  # noqa: PLC0415
 
     lock = {
         "KVSTORE_LOCK_NAME": os.fsdecode(args.name),

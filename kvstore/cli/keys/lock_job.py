@@ -1,8 +1,8 @@
 """The processes that `kvstore lock` runs: a command, and all that the command starts.
 
 The command gets a process group of its own, unless it runs in a terminal. There it stays in the
-group of `kvstore lock`, so that it can read the terminal and is suspended together with it. Except
-on Windows, the command runs under a supervisor (module `lock_supervisor`).
+group of `kvstore lock`, so that it can read the terminal and is suspended together with it. The
+command runs under a supervisor (module `lock_supervisor`). For Windows, see `lock_job_windows`.
 """
 
 from __future__ import annotations
@@ -33,14 +33,11 @@ class Job:
         self._witness: Popen[bytes] | None = None
         """A process in our own group, which dies of Ctrl-C, but not of a SIGINT for us alone."""
         self._requests: int | None = None
-        """The pipe to the supervisor."""
+        """The pipe to the supervisor, until the job has ended."""
         self._guard: Popen[bytes] | None = None
         """Kills the command's group if this process and the supervisor are both killed."""
         # The command inherits files such as those of the shell's <(…), but not Python's own.
         start = partial(Popen, env=environment, close_fds=False)
-        if os.name != "posix":
-            self._child = start(command)
-            return
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, exit codes are discarded
         lock_supervisor.adopt_orphans()  # in case the supervisor is killed
         self._has_group = not _is_in_terminal()
@@ -70,8 +67,6 @@ class Job:
             self._witness.communicate()
             self._witness = None
         if self._requests is None:
-            self._child.kill()
-            self._child.wait()
             return
         os.close(self._requests)
         self._requests = None
@@ -87,8 +82,6 @@ class Job:
 
     def pass_signals_on(self) -> None:
         """Sends the job each SIGINT, SIGTERM and SIGHUP that this process gets from now on."""
-        if os.name != "posix":
-            return
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             if signal.getsignal(number) is signal.SIG_IGN:  # as under nohup
@@ -109,9 +102,7 @@ class Job:
 
     def send(self, number: int) -> None:
         """Sends the signal `number` to all processes of the job."""
-        if self._requests is None:
-            self._child.send_signal(number)
-        else:
+        if self._requests is not None:
             with suppress(BrokenPipeError):  # the job has exited
                 os.write(self._requests, bytes([number]))
 
