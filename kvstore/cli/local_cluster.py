@@ -14,7 +14,8 @@ from kvstore.net.http2 import frames
 
 _OTHER_NODES: Final = {"n2": "127.0.0.1:7002", "n3": "127.0.0.1:7003"}
 _LOOPBACK_HOSTS: Final = ("127.0.0.1", "localhost", "[::1]")
-_CONNECT_TIMEOUT_S: Final = 0.2
+_CONNECT_TIMEOUT_S: Final = 3.0
+"""Windows takes 2 s to report a refused connection. An open port accepts at once."""
 _CALL_S_MAX: Final = 2.0
 _POLL_S: Final = 0.1
 _SILENT_S_MIN: Final = 1.0

@@ -41,7 +41,8 @@ def add_shell(parser: Parser) -> None:
     """Run commands at a prompt, over one connection.
 
     Type commands as usual, without the word kvstore. Quote words as in a POSIX shell. Lines that
-    begin with # are comments. Every result ends with a newline.
+    begin with # are comments. Every result ends with a newline. On Windows, a backslash escapes
+    only a quote, so paths such as C:\\keys.jsonl need no quotes.
 
     On a terminal, Tab completes commands and options, Ctrl-C ends the running command, and Ctrl-D
     ends the shell. The history is in $XDG_STATE_HOME/kvstore/history, readable only by its owner.

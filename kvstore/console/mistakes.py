@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import sys
 from typing import Final
 
 from kvstore.console.printing import print_message
@@ -12,6 +13,8 @@ from kvstore.errors import ConfigurationError
 
 STRICT_VARIABLE: Final = "KVSTORE_STRICT"
 _JSON_STRING: Final = r'[{\[,]\s*"[^"]*"\s*[:,\]]'
+_HIDDEN_BACKSLASH: Final = "\ud800"
+"""Half of a surrogate pair, which no valid text contains."""
 
 
 def is_strict() -> bool:
@@ -32,9 +35,14 @@ def warn(problem: str) -> None:
 def split_words(line: str) -> list[str]:
     """Splits a line as a POSIX shell does, without expansions. Raises ValueError.
 
-    Warns if that removes the quotes of JSON, as in {"a":1} or ["a"].
+    Warns if that removes the quotes of JSON, as in {"a":1} or ["a"]. On Windows, where paths have
+    backslashes, a backslash escapes only a quote.
     """
-    words = shlex.split(line)
+    if sys.platform == "win32":
+        hidden = re.sub(r"""\\(?!["'])""", _HIDDEN_BACKSLASH, line)
+        words = [word.replace(_HIDDEN_BACKSLASH, "\\") for word in shlex.split(hidden)]
+    else:
+        words = shlex.split(line)
     typed, kept = (re.findall(_JSON_STRING, x.replace("\\", "")) for x in (line, " ".join(words)))
     if len(kept) < len(typed):
         warn("the quotes within the JSON are removed, as in a shell; put the JSON in single quotes")

@@ -11,8 +11,8 @@ def check_node_platform() -> None:
     """Raises ConfigurationError if this platform cannot run a node or read a node's data."""
     if _is_missing("fcntl"):
         raise ConfigurationError(
-            "nodes do not run on Windows: it lacks the file locks of POSIX (fcntl). Run them on"
-            " Linux, in WSL or in containers; commands that talk to a cluster work here"
+            "nodes do not run on Windows: run this command or test on Linux or in WSL. Clients"
+            " work here, for example with the cluster that `docker compose up` starts"
         )
     if _is_missing("rocksdict"):
         raise ConfigurationError(

@@ -59,6 +59,8 @@ def test_a_variable_selects_another_config_file(
         ("endpoint = 'a:1'", "client.toml has unknown option endpoint; valid: endpoints, timeout,"),
         ("timeout = 'soon'", "client.toml is 'soon'; it must be "),
         ("timeout", "client.toml is not TOML"),
+        (r'tls-ca = "C:\Users\ca.pem"', "put a path with backslashes in single quotes"),
+        (r'tls-ca = "C:\certs\ca.pem"', "put a path with backslashes in single quotes"),
     ],
 )
 def test_an_error_in_the_config_file_is_reported(

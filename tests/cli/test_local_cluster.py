@@ -5,6 +5,7 @@ The addresses of a test's own nodes stand in for the ports 7001 to 7003.
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import time
 
@@ -16,6 +17,8 @@ from kvstore.cli.fast import short_call, short_settings
 from kvstore.cli.process import local as local_commands
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.local import LocalCluster
+from kvstore.system import machine
+from tests.support.slow_refusals.sitecustomize import delay_refusals
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("patient_short_commands")]
 
@@ -63,6 +66,19 @@ def test_commands_use_n2_and_n3_while_n1_is_down(
 
         default_ports(n1, n3, n2)  # other nodes than expected
         assert command("get", "a", "--timeout", "0.2").code == 3
+
+
+def test_a_write_uses_n2_and_n3_if_a_refusal_takes_as_long_as_on_windows(
+    command, default_ports, monkeypatch
+):
+    with LocalCluster(partitions=1) as cluster:
+        default_ports(*cluster.addresses.values())
+        cluster.kill("n1")
+        with monkeypatch.context() as patch:
+            delay_refusals(patch.setattr)
+            patch.setattr(machine, "new_event_loop", asyncio.new_event_loop)
+            written = command("put", "a", "1", "--timeout", "60")
+    assert (written.code, "is down; using n2" in written.err) == (0, True)
 
 
 @pytest.fixture

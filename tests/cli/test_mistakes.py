@@ -144,6 +144,22 @@ def test_other_quotes_are_fine(line):
 
 
 @pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        (r"export C:\out.jsonl", ["export", r"C:\out.jsonl"]),
+        (r"backup \\host\share\ --force", ["backup", "\\\\host\\share\\", "--force"]),
+        (r"""put "C:\my files" 'D:\' """, ["put", r"C:\my files", "D:\\"]),
+        (r'put k "{\"a\":1}"', ["put", "k", '{"a":1}']),
+    ],
+)
+def test_on_windows_a_backslash_escapes_only_a_quote(monkeypatch, line, words):
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.platform", "win32")
+        found = split_words(line)
+    assert found == words
+
+
+@pytest.mark.parametrize(
     ("failing", "code"),
     [("get absent", 0), ("put a 1 --if-revision 9", 0), ("put '' 1", 0), ("putt a 1", 2)],
 )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import json
 import lzma
 import os
@@ -112,6 +111,8 @@ for_each_release: Final = for_releases_since(V0_1)
 @contextmanager
 def ports_reserved() -> Iterator[None]:
     """All stored clusters use the same ports, so parallel tests take turns."""
+    import fcntl  # conftest.py imports this module on Windows too
+
     path = Path(tempfile.gettempdir()) / f"kvstore-tests-port-{PORTS[0]}.lock"
     with open(os.open(path, os.O_RDONLY | os.O_CREAT, 0o644)) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

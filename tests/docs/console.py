@@ -66,7 +66,7 @@ class Operator:
 
     def follow(self, heading: str, *, exit_code: int = 0) -> None:
         """Runs the next block under `heading`, and compares what it prints with the page."""
-        for command, shown in _commands_in(self.unread[heading].pop(0)):
+        for command, shown in commands_in(self.unread[heading].pop(0)):
             if command.startswith("grpcurl") and not shutil.which("grpcurl"):
                 continue
             printed = self.type(command, exit_code=exit_code)
@@ -181,7 +181,7 @@ def _blocks_of(page: str) -> dict[str, list[str]]:
     return blocks
 
 
-def _commands_in(block: str) -> Iterator[tuple[str, str]]:
+def commands_in(block: str) -> Iterator[tuple[str, str]]:
     """Each command, and the output that the page shows for it."""
     for part in re.split(r"^\$ ", block.replace("\\\n", ""), flags=re.MULTILINE)[1:]:
         command, _, shown = part.partition("\n")

@@ -15,6 +15,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from kvstore import LocalCluster
+from tests.cli.every_command import scenarios
 from tests.support import macos, windows
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -30,6 +31,36 @@ async def read(endpoints):
 with Client(sys.argv[1], timeout_s=20) as client:
     client.put("other/system", sys.platform)
 print(asyncio.run(read(sys.argv[1])).decode())
+"""
+
+IMPORT_ALL_COMMANDS = """
+import importlib, pkgutil
+from kvstore.cli.commands import COMMANDS, parser_of
+
+for name in COMMANDS.keys() - {"serve"}:  # whose help already needs a node's modules
+    parser_of(name)
+for name in "cli client backup datatools dashboard testing proof.bench proof.judge".split():
+    package = importlib.import_module(f"kvstore.{name}")
+    for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+        try:
+            importlib.import_module(module.name)
+        except (ImportError, AttributeError):
+            print(module.name)
+"""
+MODULES_FOR_UNIX = [
+    *(f"kvstore.cli.process.{name}" for name in ("chaos_node", "gateway_process", "http_process")),
+    *(f"kvstore.cli.process.{name}" for name in ("local_services", "redis_monitoring")),
+    *(f"kvstore.cli.process.{name}" for name in ("redis_process", "stopped_node")),
+    *("kvstore.cli.proof.chaos_run", "kvstore.cli.top.screen", "kvstore.cli.top.top_live"),
+]
+"""Commands import these only after they have checked the system."""
+
+RUN_COMMANDS = """
+import sys
+from kvstore.cli.main import main
+
+for line in sys.argv[1:]:
+    print(main(line.split()))
 """
 
 
@@ -96,24 +127,23 @@ def test_commands_that_talk_to_a_cluster_work_on_windows(
     assert not run_on("windows", "-c", "import kvstore.cli.standby.mirror_jobs").stderr
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    [
-        ("serve", "--node-id", "n1"),
-        ("local", "up"),
-        ("local", "status"),
-        ("inspect", "folder"),
-        ("chaos",),
-        ("simulate",),
-    ],
-)
-def test_commands_that_run_nodes_fail_with_a_clear_error_on_windows(
-    arguments: tuple[str, ...],
-) -> None:
-    finished = run_on("windows", "-m", "kvstore", *arguments)
-    assert finished.returncode == 2
-    assert finished.stderr.startswith("kvstore: nodes do not run on Windows: ")
-    assert len(finished.stderr.splitlines()) == 1
+def test_only_the_modules_of_commands_that_need_linux_fail_to_import_on_windows() -> None:
+    finished = run_on("windows", "-c", IMPORT_ALL_COMMANDS)
+    assert (finished.stdout.split(), finished.stderr) == (MODULES_FOR_UNIX, "")
+
+
+def test_commands_that_need_linux_say_so_in_one_line_on_windows() -> None:
+    lines = {each.command: each.line for each in scenarios.ALL} | {"serve": "serve --node-id n1"}
+    refused = [
+        line.format(folder="x", port=1, n1="x:1", new="n4")
+        for line in lines.values()
+        if windows.needs_linux(line)
+    ]
+    finished = run_on("windows", "-c", RUN_COMMANDS, *refused)
+    assert finished.stdout.split() == ["2"] * len(refused), finished.stderr
+    messages = finished.stderr.splitlines()
+    assert len(messages) == len(refused)
+    assert all("do not run on Windows: run this command" in each for each in messages)
 
 
 def test_a_local_cluster_works_without_linux_only_features(tmp_path: Path) -> None:

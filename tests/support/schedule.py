@@ -61,6 +61,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
 def pytest_timeout_set_timer(item: pytest.Item, settings):
     """The timeout of a test without a clock does not count its waits for a core."""
     is_set = yield
+    if not item.get_closest_marker("no_clock"):
+        return is_set
     expire, end_s = signal.getsignal(signal.SIGALRM), unstalled_s() + settings.timeout
 
     def expire_or_extend(*alarm: object) -> None:
@@ -69,6 +71,6 @@ def pytest_timeout_set_timer(item: pytest.Item, settings):
         else:
             expire(*alarm)
 
-    if item.get_closest_marker("no_clock") and callable(expire):
+    if callable(expire):
         signal.signal(signal.SIGALRM, expire_or_extend)
     return is_set

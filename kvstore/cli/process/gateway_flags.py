@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from argparse import Namespace
 from pathlib import Path
 
@@ -24,7 +25,11 @@ def add_gateway_flags(parser: Parser, protocol: str, listen: str, connections_ma
 
 
 def check_gateway_flags(args: Namespace) -> None:
-    """Raises ConfigurationError if a flag of `add_gateway_flags` is invalid."""
+    """Raises ConfigurationError if a flag of `add_gateway_flags` is invalid, or on Windows."""
+    if sys.platform == "win32":
+        raise ConfigurationError(
+            "gateways do not run on Windows: run this command on Linux, in WSL or in a container"
+        )
     for flag, address in (("--listen", args.listen), ("--metrics-listen", args.metrics_listen)):
         if address is not None and ":" not in address:
             raise ConfigurationError(f"{flag} takes HOST:PORT, not {address!r}")

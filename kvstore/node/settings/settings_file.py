@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -27,7 +28,9 @@ def parse_settings(data: bytes, path: str) -> dict[str, Any]:
     except UnicodeDecodeError as problem:
         raise ConfigurationError(f"config file {path} is not UTF-8: save it as UTF-8") from problem
     except tomllib.TOMLDecodeError as problem:
-        raise ConfigurationError(f"config file {path} is not TOML: {problem}") from problem
+        is_escape = re.search("hex value|[Ee]scaped", str(problem))
+        hint = "; put a path with backslashes in single quotes" if is_escape else ""
+        raise ConfigurationError(f"config file {path} is not TOML: {problem}{hint}") from problem
     settings: dict[str, Any] = {}
     for name, value in found.items():
         # Accept names with dashes, as in the flags.

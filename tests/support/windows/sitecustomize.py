@@ -17,11 +17,18 @@ from types import ModuleType
 
 # Import these first: they check the platform on import, and would look for real Windows modules.
 sysconfig.get_config_vars()
-for _name in ("asyncio", "concurrent.futures.thread", "multiprocessing", "grpc.aio", "shutil"):
+for _name in (
+    "asyncio",
+    "concurrent.futures.thread",
+    "multiprocessing.managers",
+    "grpc.aio",
+    "shutil",
+):
     __import__(_name)
 asyncio.new_event_loop().close()
 
 MODULES = {"fcntl", "grp", "pwd", "readline", "resource", "rocksdict", "termios", "uvloop"}
+MODULES.add("psutil")  # OpenTelemetry imports it if it can, and this build is for Linux
 OF_OS = (
     *("fchown", "fdatasync", "fork", "getegid", "geteuid", "getgid", "getloadavg", "getuid"),
     *("killpg", "mkfifo", "pidfd_open", "posix_fallocate", "posix_spawn", "pread", "pwrite"),

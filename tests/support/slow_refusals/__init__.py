@@ -1,0 +1,1 @@
+"""Imitates how slowly Windows reports a refused connection; see sitecustomize.py."""
