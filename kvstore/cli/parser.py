@@ -11,6 +11,7 @@ import inspect
 import math
 import os
 import re
+import sys
 import textwrap
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -375,7 +376,7 @@ def _placeholder(action: argparse.Action) -> str:
 
 def argument_bytes(text: str) -> bytes:
     """Returns the original bytes of a command-line argument, even if they are not UTF-8."""
-    return os.fsencode(text)
+    return text.encode(sys.getfilesystemencoding(), "surrogateescape")
 
 
 def duration(maximum_s: float = DURATION_S_MAX, *, or_zero: bool = False) -> Callable[[str], float]:

@@ -196,7 +196,9 @@ def _piped_lines() -> Iterator[str]:
             whole = io.BytesIO(line + commands.read())
             yield from io.TextIOWrapper(whole, "utf-16", errors="replace")
             return
-        yield os.fsdecode(line.removeprefix(codecs.BOM_UTF8))
+        # On Windows, os.fsdecode would refuse the text of a legacy code page.
+        text = line.removeprefix(codecs.BOM_UTF8)
+        yield text.decode(sys.getfilesystemencoding(), "surrogateescape")
 
 
 def _read_prompt_line() -> str | None:

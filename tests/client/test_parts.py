@@ -51,7 +51,7 @@ class TestDeadlines:
             deadlines.schedule(deadline)
         await until(lambda: not waiting)
         assert start + 0.03 <= sweeps[0]
-        assert all(b - a >= RESOLUTION_S for a, b in pairwise(sweeps))
+        assert all(b >= a + RESOLUTION_S for a, b in pairwise(sweeps))
         assert deadlines.next_s == math.inf
 
     async def test_a_closed_timer_does_not_sweep(self) -> None:
