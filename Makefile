@@ -42,7 +42,7 @@ UPGRADES ?=
 
 # make test-changed and make coverage compare the checkout with this commit.
 BASE ?= main
-# Test files, folders and options of pytest, for make coverage, mutmut and durations.
+# Test files, folders and options of pytest, for make coverage, mutmut, durations and test-windows.
 TESTS ?=
 # The source file that make mutmut changes.
 MODULE ?=
@@ -56,7 +56,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos chaos-proxies chaos-redis chaos-gateways chaos-coarse-clocks chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage chaos-year simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos chaos-proxies chaos-redis chaos-gateways chaos-coarse-clocks chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage chaos-year simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-windows test-arm64 test-kubernetes check format proto docs site release clean
 
 # Two hash signs describe an everyday target, and three describe one that only help-all lists.
 EVERYDAY := \#\#
@@ -299,6 +299,17 @@ test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an 
 
 test-installation: $(READY_DEV) ### Run the README's commands with the wheel, and with an installation from git (2 minutes)
 	$(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos
+
+# A Python of another platform with this checkout, under Wine or qemu.
+build/windows/.ready build/arm64/.ready: build/%/.ready: tests/platforms/install.sh pyproject.toml $(SOURCES) | $(READY_TEST)
+	tests/platforms/install.sh $* $(@D) $(BIN)/python
+	@touch $@
+
+test-windows: build/windows/.ready ### Run both clients and all commands under Wine, against Linux nodes (10 minutes; needs Debian, micromamba, and root or Wine)
+	tests/platforms/in_own_network.sh $(BIN)/python -m pytest tests/platforms -m chaos -k test_windows $(TESTS)
+
+test-arm64: build/arm64/.ready ### Form one cluster of x86-64 nodes and of ARM64 nodes under qemu (4 minutes; needs Debian and micromamba)
+	$(BIN)/python -m pytest tests/platforms/test_arm64.py -m chaos
 
 test-kubernetes: $(READY_DEV) ### Run the Helm chart in Kubernetes while a client writes (25 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
 	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" -a -n "$(RELEASED_IMAGE)" || { echo "name a \

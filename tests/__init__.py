@@ -57,6 +57,8 @@ docs/internals/testing.md explains the methods. This is the list of suites.
   and certificates.
 - Chaos beside a user's Compose project (`make chaos-compose`): any container, image, network,
   volume or file that a run changes or leaves, however the run ends.
+- Other platforms (`tests/platforms`): a Windows Python under Wine (`make test-windows`), and ARM64
+  nodes under qemu (`make test-arm64`).
 - Commands, pages (`tests/cli`, `tests/docs`): every command against real nodes; the examples in
   README and docs.
 

@@ -1,4 +1,5 @@
-# Builds the compiled wheels and the compiled image, and tests each. Publishes nothing.
+# Builds the compiled wheels and the compiled image, and tests each. Runs the tests under Wine and qemu.
+# Publishes nothing.
 name: release
 
 on:
@@ -54,3 +55,21 @@ jobs:
           persist-credentials: false
       - run: docker build --build-arg KVSTORE_FORM=compiled --tag kvstore .
       - run: docker run --rm --init --entrypoint sh kvstore -c "$(cat tests/deploy/compiled_check.sh)"
+
+  platform:
+    strategy:
+      fail-fast: false
+      matrix:
+        platform: [windows, arm64]
+    runs-on: ubuntu-24.04
+    container:
+      image: debian:12
+      options: --privileged # for the network namespace of the tests under Wine
+    timeout-minutes: 60
+    steps:
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make python3-venv
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v3
+      - run: make test-${{ matrix.platform }}
