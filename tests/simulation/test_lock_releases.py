@@ -1,6 +1,7 @@
 """A lock is released through an outage that is shorter than the client's timeout."""
 
 import asyncio
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -42,9 +43,24 @@ def start_holding(stage, program, block):
     return task, may_leave
 
 
-def test_leaving_the_block_waits_for_the_release(stage):
+@asynccontextmanager
+async def acquired_and_released(lock):
+    await lock.acquire()
+    try:
+        yield
+    finally:
+        await lock.release()
+
+
+both_forms = pytest.mark.parametrize(
+    "hold", [lambda lock: lock, acquired_and_released], ids=["with", "calls"]
+)
+
+
+@both_forms
+def test_leaving_the_block_waits_for_the_release(stage, hold):
     program = stage.program(timeout_s=30)
-    holding, may_leave = start_holding(stage, program, program.kv.lock("nightly", ttl=HOUR_S))
+    holding, may_leave = start_holding(stage, program, hold(program.kv.lock("nightly", ttl=HOUR_S)))
     pause_all(stage)
     program.loop.call_soon(may_leave.set)
     stage.wait(OUTAGE_S)
@@ -64,10 +80,11 @@ def test_leaving_the_block_waits_no_longer_than_the_lock_lasts(stage):
     resume_all(stage)
 
 
+@both_forms
 @pytest.mark.parametrize("moment", ["in the block", "in the release"])
-def test_a_cancelled_holder_leaves_soon_and_its_client_finishes_the_release(stage, moment):
+def test_a_cancelled_holder_leaves_soon_and_its_client_finishes_the_release(stage, moment, hold):
     program = stage.program(timeout_s=30)
-    holding, may_leave = start_holding(stage, program, program.kv.lock("nightly", ttl=HOUR_S))
+    holding, may_leave = start_holding(stage, program, hold(program.kv.lock("nightly", ttl=HOUR_S)))
     pause_all(stage)
     if moment == "in the release":
         program.loop.call_soon(may_leave.set)

@@ -10,7 +10,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -316,9 +316,21 @@ def test_a_call_of_a_signal_handler_leaves_the_interrupted_call_its_sockets(kv):
         assert not sockets._connections
 
 
-@pytest.mark.parametrize(("error", "waits"), [(ValueError, True), (KeyboardInterrupt, False)])
+@contextmanager
+def acquired_and_released(lock: Any) -> Iterator[None]:
+    lock.acquire()
+    try:
+        yield
+    finally:
+        lock.release()
+
+
+@pytest.mark.parametrize("hold", [lambda lock: lock, acquired_and_released], ids=["with", "calls"])
+@pytest.mark.parametrize(
+    ("error", "waits"), [(None, True), (ValueError, True), (KeyboardInterrupt, False)]
+)
 def test_ctrl_c_does_not_wait_for_a_slow_release(
-    kv: Client, monkeypatch: pytest.MonkeyPatch, error: type[BaseException], waits: bool
+    kv: Client, monkeypatch: pytest.MonkeyPatch, hold: Any, error: Any, waits: bool
 ) -> None:
     monkeypatch.setattr("kvstore.client.lock.renewals._RELEASE_S_MAX", 0.0)
     lock, has_left, ends = kv.lock("nightly", ttl=3600), threading.Event(), []
@@ -328,7 +340,8 @@ def test_ctrl_c_does_not_wait_for_a_slow_release(
         ends.append(has_left.is_set())
 
     monkeypatch.setattr(lock._lock, "_hand_over", release_slowly)
-    with pytest.raises(error), lock:
-        raise error
+    with pytest.raises(error) if error else nullcontext(), hold(lock):
+        if error:
+            raise error
     assert ends == [False] * waits
     has_left.set()

@@ -134,6 +134,18 @@ def test_writers_that_share_a_transaction_get_an_invalidation_after_their_replie
     assert [order[-1] for order in orders] == ["own invalidation"] * len(clients)
 
 
+@pytest.mark.parametrize("options", ["NOLOOP", "NOLOOP BCAST"])
+@pytest.mark.parametrize("is_first", [True, False], ids=["tracked first", "tracked last"])
+def test_noloop_hides_no_untracked_write_in_a_shared_transaction(stage, options, is_first):
+    gateway = Gateway(stage)
+    cached, plain = tracking(gateway, options, "GET key"), Client(gateway, "PING")
+    before = gateway.server.shared.statistics.transactions
+    for client in (cached, plain) if is_first else (plain, cached):
+        gateway.program.start(client.connection.ask("APPEND key x"))
+    assert "key" in cached.invalidated()
+    assert gateway.server.shared.statistics.transactions == before + 1
+
+
 def test_a_writer_hears_nothing_of_a_key_that_it_does_not_track(stage):
     gateway = Gateway(stage)
     client = tracking(gateway)
