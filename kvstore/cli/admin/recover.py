@@ -82,8 +82,9 @@ def add_recover(parser: Parser) -> None:
     existed when it joined, so one part may serve without a warning.
 
     After a rollback, a node whose volume is older than the others may find that it has lost
-    acknowledged entries, and then rebuilds its data. If the others have gone on without the writes
-    of the newest volume, its node keeps the data, exits with code 2, and says what to do.
+    acknowledged entries. It then rebuilds its data, or exits with code 2 if it has a new address.
+    If the others have gone on without the writes of the newest volume, that node keeps its data and
+    exits too. Name the nodes that have exited in --lost.
 
     JSON: {"recovered", "changed", "nodes", "lost", "complete", "at_risk", "empty", "copies":
     [{"partition", "node", "term", "index", "age_s"}], "tokens_revoked", "partial_transactions":
@@ -277,12 +278,13 @@ class _RecoveryPrinter:
             if self._revokes_tokens(frozen, plan):
                 write_line(
                     "next: give your programs, the continuous backup and the mirror new tokens"
-                    " with kvstore user token USER, and restart them"
+                    " with kvstore user token USER, and start them after the repair"
                 )
-            if empty := _format_ranges(plan.empty).replace(" ", ""):
+            if empty := _format_ranges(plan.empty):
                 write_line(
-                    "next: bring back the lost keys from a backup that is older than the loss, with"
-                    f" kvstore restore FILE --missing-in {empty}"
+                    "next: before your programs start, bring back the lost keys from a backup that"
+                    " is older than the loss. Either return to its moment with --replace,"
+                    f" or merge with kvstore restore FILE --missing-in {empty}"
                 )
 
     def _print_line(self, text: str) -> None:
@@ -373,9 +375,9 @@ def _intact_partitions(plan: RecoveryPlan) -> list[int]:
 
 
 def _format_ranges(numbers: Sequence[int]) -> str:
-    """Formats ascending `numbers` as ranges, such as "0-3, 7"."""
+    """Formats ascending `numbers` as ranges, such as "0-3,7", which `--missing-in` accepts."""
     present = set(numbers)
     firsts = [each for each in numbers if each - 1 not in present]
     lasts = [each for each in numbers if each + 1 not in present]
     runs = zip(firsts, lasts, strict=True)
-    return ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in runs)
+    return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in runs)

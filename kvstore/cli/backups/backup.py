@@ -143,11 +143,12 @@ def add_restore(parser: Parser) -> None:
     No other client should write meanwhile. If a restore is interrupted, --resume continues it,
     after checking that the cluster holds nothing but a part of FILE.
 
-    --missing-in repairs a cluster in use after a recovery. It adds the keys of the given partitions
-    that the cluster lacks, and counts the lost updates and deletions. --reapply repeats those too,
-    as a backup of the cluster's standby always does. Keys written or deleted since the recovery
-    stay as they are. FILE must be from before the loss; for a directory, the command names that
-    time.
+    After a recovery, --replace puts keys back to one moment, and --missing-in merges FILE key by
+    key, which may apply transactions in part. A merge adds the keys of the given partitions that
+    the cluster lacks. With --reapply, or from a standby's backup, it also repeats the lost updates
+    and deletions. It prints its plan, but does not ask. Keys that were changed since the recovery
+    stay, and count as possible conflicts. FILE must be from before the loss; for a directory, the
+    command names that time.
 
     FILE may be s3://BUCKET/NAME, or the directory of a continuous backup. From a directory, the
     command restores the last state up to the time --at, by default the newest.
@@ -163,7 +164,7 @@ def add_restore(parser: Parser) -> None:
       kvstore restore --check monday.backup
       kvstore restore monday.backup --verify
       kvstore restore monday.backup --resume
-      kvstore restore monday.backup --missing-in 0-3,7
+      kvstore restore monday.backup --missing-in 0-3,7 --reapply
       kvstore restore monday.backup --users-only --tls-cert n1.pem --tls-key n1.key
       ssh archive 'cat monday.backup' | kvstore restore -
       kvstore restore s3://backups/shop --list
@@ -206,9 +207,13 @@ def add_restore(parser: Parser) -> None:
     history no longer shows which keys were deleted since the recovery.
 
     --reapply needs a backup of one moment of this cluster, from before its last recovery. With any
-    other, such as that of a part that was recovered separately, it only adds keys. It saves the
-    replaced values in a file in TMPDIR, and also deletes the keys that have expired in the backup.
-    A standby's backup repeats changes only within the mirrored prefix.
+    other, such as that of a part that was recovered separately, it only adds keys. So it does with
+    a file from over a million log entries after an earlier recovery. It saves the replaced values
+    without their TTLs in a file in TMPDIR, and also deletes the keys that have expired in the
+    backup. A standby's backup repeats changes only within the mirrored prefix.
+
+    --reapply can take back two kinds of later writes: those between a rollback and its recovery,
+    and those that found nothing to change, such as an SREM of a member that was lost.
 
     If an older state of a directory has keys that are certainly lost, --missing-in refuses the
     newest state. To repair a later mistake from that state anyway, give its time with --at.
@@ -217,7 +222,7 @@ def add_restore(parser: Parser) -> None:
     "roles"}, where the last two count what the restore added. --check prints the JSON of kvstore
     backup, with "contents_hash" instead of "seconds". --list prints lines of {"kind", "from", "to",
     "reason"}. --missing-in prints {"put", "kept", "overwritten", "deleted", "expired",
-    "deleted_later", "damaged", "outdated"}, and --prefix and --replace print
+    "deleted_later", "damaged", "outdated", "conflicts"}, and --prefix and --replace print
     {"added", "overwritten", "deleted", "kept"}.
     """
     parser.add_argument("file", metavar="FILE", type=parse_location)

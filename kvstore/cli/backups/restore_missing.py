@@ -14,7 +14,7 @@ from typing import IO, Final
 
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups import repair_messages as messages
-from kvstore.cli.backups.restore_source import Source, suggest_earlier_state
+from kvstore.cli.backups.restore_source import Source, run_abortable, suggest_earlier_state
 from kvstore.cli.exits import ExitCode, exit_code_of
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
@@ -31,7 +31,7 @@ from kvstore.datatools.archive.repair.keys import Repair, RepairCounts, Save
 from kvstore.datatools.archive.repair.losses import times_before_losses
 from kvstore.datatools.archive.repair.plan import Plan, empty_plan, fill_plan
 from kvstore.datatools.archive.repair.saved import Origin, SavedKeys, Timing
-from kvstore.datatools.archive.repair.verdict import Choice, Findings, OlderState, Verdict, decide
+from kvstore.datatools.archive.repair.verdict import Backup, Findings, OlderState, Verdict, decide
 from kvstore.datatools.archive.table import backup_table
 from kvstore.datatools.archive.timeline import Timeline
 from kvstore.datatools.bulk.rows import Row
@@ -52,22 +52,26 @@ def restore_missing(options: Options, source: Source, args: Namespace) -> int:
         )
     with _planned(options, source, cluster, args.missing_in) as plan:
         saved, found = plan.saved, plan.findings
-        older = _older_state(options, source, plan, args.file)
-        verdict = decide(found, saved.timing, _choice(source, plan, args), older)
+        backup = _examine(options, source, plan, args)
+        verdict, older = decide(backup), backup.older
         advice = messages.where_lost_keys_are(saved, older, args)
         if verdict is Verdict.REFUSE or saved.without_copy:
             # The message of an error is shortened, which would break a long command.
             print_message(f"nothing was restored, because {advice}")
             return ExitCode.REFUSED
-        if args.reapply:
-            _prepare_to_reapply(plan)
+        _prepare_to_reapply(plan, is_asked=args.reapply)
+        adds = verdict is Verdict.REPAIR
         reapplies = args.reapply or saved.origin is Origin.STANDBY
-        counts = _carry_out(options, plan, adds=verdict is Verdict.REPAIR, reapplies=reapplies)
+        for line in messages.plan_lines(plan, adds=adds, reapplies=reapplies):
+            print_message(line)
+        counts = _carry_out(options, plan, adds=adds, reapplies=reapplies)
     if advice:
         print_message(advice)
     elif counts.outdated:
         print_message(messages.how_to_reapply(found, source, args))
-    elif _is_newest(source, args) and not cluster.recovery_index and not found.is_of_use:
+    elif older is not None:
+        print_message(messages.nothing_to_repair_in(older))
+    elif not (backup.is_named or cluster.recovery_index or found.is_of_use):
         suggest_earlier_state(source, "the newest state has no key that the cluster lacks")
     with reporting_applied_write(is_success=not counts.damaged):
         options.show(asdict(counts), messages.summary(counts, saved, has_reapplied=reapplies))
@@ -89,34 +93,41 @@ def _planned(
             saved.load(reader, source.recovery_index, print_message, partial(advance, 0))
         with empty_plan(saved) as plan:
             with progress(None, label="comparing") as advance:
-                options.run_transfer(
-                    lambda client: fill_plan(client, plan, partial(advance, 0), later_state)
+                run_abortable(
+                    options,
+                    lambda client: fill_plan(client, plan, partial(advance, 0), later_state),
                 )
             yield plan
+
+
+def _examine(options: Options, source: Source, plan: Plan, args: Namespace) -> Backup:
+    """Gathers the facts for the verdict on `source`."""
+    is_named = source.until_ms is None or args.at is not None
+    is_after_recovery = plan.saved.timing is Timing.AFTER_RECOVERY
+    older = _older_state(options, source, plan, args.file)
+    # Finding out takes seconds, so it is skipped where the answer changes nothing.
+    matters = source.is_present and is_after_recovery and plan.findings.is_of_use
+    is_running = matters and _backup_goes_on(args.file, source.until_ms or 0)
+    return Backup(plan.findings, is_named, is_after_recovery, is_running, older)
 
 
 def _older_state(
     options: Options, source: Source, given: Plan, location: Location
 ) -> OlderState | None:
-    """If `source` is a state of a continuous backup after a loss, returns the last state before a
-    loss, preferably one that can repair something."""
+    """If `source` is a state of a continuous backup after the latest loss, returns the last state
+    before that loss. A still earlier state would bring back all that programs have deleted."""
     if source.until_ms is None or given.saved.origin is not Origin.OWN:
         return None
-    older = None
     with open_store(location) as store:
         timeline = Timeline(store)
         times_ms = times_before_losses(timeline, given.saved.cluster.recovery_index)
         if not times_ms or source.until_ms <= times_ms[0]:
             return None
-        for time_ms in times_ms:
-            try:
-                found = _findings_at(options, timeline, time_ms, given)
-            except (ConfigurationError, CorruptionError):
-                break  # that time cannot be restored
-            older = OlderState(time_ms, found, is_latest_loss=time_ms == times_ms[0])
-            if older.has_lost_keys or found.outdated:
-                break
-    return older
+        try:
+            found = _findings_at(options, timeline, times_ms[0], given)
+        except (ConfigurationError, CorruptionError):
+            return None  # that time cannot be restored
+    return OlderState(times_ms[0], found, has_earlier_loss=len(times_ms) > 1)
 
 
 def _findings_at(options: Options, timeline: Timeline, time_ms: int, given: Plan) -> Findings:
@@ -131,20 +142,6 @@ def _findings_at(options: Options, timeline: Timeline, time_ms: int, given: Plan
     return replace(found, mendable=max(0, found.mendable - given.findings.mendable))
 
 
-def _is_newest(source: Source, args: Namespace) -> bool:
-    return source.until_ms is not None and args.at is None
-
-
-def _choice(source: Source, plan: Plan, args: Namespace) -> Choice:
-    if not _is_newest(source, args):
-        return Choice.NAMED
-    if not source.is_present or plan.saved.timing is not Timing.AFTER_RECOVERY:
-        return Choice.NEWEST
-    if plan.findings.is_of_use and _backup_goes_on(args.file, source.until_ms or 0):
-        return Choice.OVERTAKEN
-    return Choice.NEWEST
-
-
 def _backup_goes_on(location: Location, until_ms: int) -> bool:
     """Returns whether a continuous backup records a time after `until_ms` within a few seconds."""
     end_s = time.monotonic() + 2 * BEAT_S
@@ -157,13 +154,15 @@ def _backup_goes_on(location: Location, until_ms: int) -> bool:
     return False
 
 
-def _prepare_to_reapply(plan: Plan) -> None:
-    """Says what `--reapply` cannot do. Raises PermissionDenied unless the plan is complete."""
+def _prepare_to_reapply(plan: Plan, *, is_asked: bool) -> None:
+    """Says what `--reapply` cannot do. If it `is_asked` for, raises PermissionDenied unless the
+    plan is complete."""
     if not plan.saved.marks:
-        print_message(messages.CANNOT_REAPPLY)
-    elif not plan.findings.has_seen_all_keys:
+        if is_asked or plan.saved.timing is Timing.BEFORE_RECOVERY:
+            print_message(messages.CANNOT_REAPPLY)
+    elif is_asked and not plan.findings.has_seen_all_keys:
         raise PermissionDenied("nothing was restored: --reapply needs the right to read all keys")
-    elif plan.findings.outdated:
+    elif is_asked and plan.findings.outdated:
         print_message(messages.REUSED_REVISIONS)
 
 
@@ -181,7 +180,7 @@ def _carry_out(options: Options, plan: Plan, *, adds: bool, reapplies: bool) -> 
                 raise
             return repair.counts
 
-        return options.run_transfer(run)
+        return run_abortable(options, run)
 
 
 @contextmanager
@@ -192,7 +191,9 @@ def _saving_replaced() -> Iterator[Save]:
         @cache
         def file() -> IO[bytes]:
             new = NamedTemporaryFile(prefix="replaced-", suffix=".jsonl", delete=False)  # noqa: SIM115
-            print_message(f"saving the values that are overwritten or deleted in {new.name}")
+            print_message(
+                f"saving the values that are overwritten or deleted, without TTLs, in {new.name}"
+            )
             files.enter_context(new)
             sync_directory(Path(new.name).parent)
             return new

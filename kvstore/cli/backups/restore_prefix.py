@@ -7,12 +7,17 @@ from argparse import Namespace
 from functools import partial
 
 from kvstore.backup.reader import BackupReader
+from kvstore.cli.backups.repair_messages import planned
 from kvstore.cli.backups.restore_cluster import continue_revisions
-from kvstore.cli.backups.restore_source import Source, connection_options, suggest_earlier_state
+from kvstore.cli.backups.restore_source import (
+    Source,
+    connection_options,
+    run_abortable,
+    suggest_earlier_state,
+)
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
-from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.codec.text import prefix_option
 from kvstore.console.printing import print_message, reporting_applied_write, shortened
@@ -32,8 +37,8 @@ def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
         ):
             replacement.load(reader, lambda done: advance(reader.position_bytes, done))
         with progress(None, label="comparing") as advance:
-            plan = options.run_transfer(
-                lambda client: replacement.plan(client, partial(advance, 0))
+            plan = run_abortable(
+                options, lambda client: replacement.plan(client, partial(advance, 0))
             )
         if not any(plan.counts.values()):
             suggest_earlier_state(source, "the backup has no key with this prefix")
@@ -41,7 +46,7 @@ def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
             print_message("nothing was changed")
             return ExitCode.NO
         try:
-            done = options.run_transfer(lambda client: _replace(client, replacement, reader))
+            done = run_abortable(options, lambda client: _replace(client, replacement, reader))
         except BaseException:
             if replacement.has_begun:
                 cluster = connection_options(args)
@@ -63,7 +68,6 @@ def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
 
 async def _replace(client: AsyncClient, replacement: Replacement, reader: BackupReader) -> Tally:
     with (
-        abort_on_sigterm(),
         progress(None, label="restoring", unit="keys compared or written") as advance,
     ):
         if (await client.cluster_map()).cluster_id != reader.header.cluster_id:
@@ -74,9 +78,9 @@ async def _replace(client: AsyncClient, replacement: Replacement, reader: Backup
 def _is_confirmed(plan: Tally, prefix: bytes, args: Namespace) -> bool:
     """Shows the plan, and asks. Raises ConfigurationError if there is no terminal to ask on."""
     for effect, count in plan.counts.items():
-        keys = [] if effect is Effect.KEEP else [*map(shortened, plan.examples[effect])]
-        listed = f": {', '.join(keys)}{', …' * (count > len(keys))}" if keys else ""
-        print_message(f"will {effect} {count} key{'s' * (count != 1)}{listed}")
+        print_message(
+            planned(effect, count, [] if effect is Effect.KEEP else plan.examples[effect])
+        )
     if args.yes:
         return True
     if not sys.stdin.isatty():

@@ -5,16 +5,18 @@ from __future__ import annotations
 import shlex
 import signal
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple, TypeVar
 
 from kvstore.backup.file_io import errors_with_path
 from kvstore.backup.reader import BackupReader
-from kvstore.cli.options import given_options
+from kvstore.cli.options import Options, given_options
 from kvstore.cli.progress import progress
+from kvstore.cli.service import abort_on_sigterm
+from kvstore.client import AsyncClient
 from kvstore.console.printing import print_message
 from kvstore.datatools.archive.locations import Location, open_store, split_url
 from kvstore.datatools.archive.names import BASES, format_time
@@ -23,6 +25,8 @@ from kvstore.datatools.archive.timeline import Timeline
 from kvstore.datatools.files.input_file import rereadable_file
 from kvstore.datatools.files.temporary import temporary_directory
 from kvstore.errors import ConfigurationError, CorruptionError, PermissionDenied
+
+T = TypeVar("T")
 
 _DOWNLOAD_BYTES: Final = 1 << 20
 
@@ -128,6 +132,16 @@ def exit_on_sigterm() -> Iterator[None]:
         with suppress(ValueError):  # outside the main thread
             stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, terminate))
         yield
+
+
+def run_abortable(options: Options, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
+    """Runs `work` so that SIGTERM cancels it. A SystemExit in some task would print a traceback."""
+
+    async def abortable(client: AsyncClient) -> T:
+        with abort_on_sigterm():
+            return await work(client)
+
+    return options.run_transfer(abortable)
 
 
 @contextmanager

@@ -108,7 +108,8 @@ def refusal(reason: str) -> InvalidArgument:
     """Returns the error of a mirror whose source may have lost writes for `reason`."""
     return InvalidArgument(
         f"{reason}, so the target may have the last copy of some writes: back up the target, and"
-        f" repair the source with `kvstore restore --missing-in`. Then {OVERWRITE_HINT}"
+        " repair the source with `kvstore restore --replace` or `kvstore restore --missing-in`."
+        f" Then {OVERWRITE_HINT}"
     )
 
 

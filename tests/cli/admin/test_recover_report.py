@@ -33,8 +33,8 @@ def test_the_plan_is_printed_again_if_a_loss_appears_after_the_freeze(
 
     shown.show_plan(survey, replace(PLAN, empty=partitions[1:4] + partitions[5:], at_risk=()))
     assert capsys.readouterr().out.splitlines() == [
-        "2 of 6 partitions keep every acknowledged write: 0, 4",
-        "4 of 6 partitions have no copy left, and LOSE ALL THEIR KEYS: 1-3, 5",
+        "2 of 6 partitions keep every acknowledged write: 0,4",
+        "4 of 6 partitions have no copy left, and LOSE ALL THEIR KEYS: 1-3,5",
     ]
 
 

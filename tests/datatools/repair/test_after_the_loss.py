@@ -25,10 +25,8 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 LOST = {b"order/%d" % number: b"paid" for number in range(20)}
 
 
-@pytest.mark.parametrize("recoveries", [1, 2])
-def test_the_newest_state_is_refused_with_a_command_that_brings_the_keys_back(
-    scene: Scene, recoveries: int
-) -> None:
+def lose_and_recover(scene: Scene, recoveries: int) -> None:
+    """Leaves a continuous backup whose newest state has a session that is now deleted."""
     scene.kv.put("survived", "yes")
     with scene.rolled_back():
         scene.kv.put_many(LOST)
@@ -39,18 +37,28 @@ def test_the_newest_state_is_refused_with_a_command_that_brings_the_keys_back(
     scene.kv.put("session", "valid")
     scene.record_present()
     scene.kv.delete("session")
+
+
+def test_the_newest_state_is_refused_with_a_command_that_brings_the_keys_back(scene: Scene) -> None:
+    lose_and_recover(scene, recoveries=1)
     before = dict(scene.kv.scan())
 
     refused = scene.command("restore", "archive", "--missing-in", ALL)
     assert dict(scene.kv.scan()) == before
-    # After a second recovery, nothing proves that programs have not deleted the keys before it.
-    assert (refused.code, refused.out == b"") == ((5, True) if recoveries == 1 else (0, False))
+    assert (refused.code, refused.out) == (5, b"")
     assert "has 20 keys that the cluster lacks" in refused.err
     named = printed_command(refused.err)
     for _ in range(2):
         scene.run(*named)
         assert dict(scene.kv.scan(prefix="order/")) == LOST
     assert "--at" not in scene.repair("archive")
+
+
+def test_after_two_losses_the_newest_state_adds_no_key_and_points_to_the_list(scene: Scene) -> None:
+    lose_and_recover(scene, recoveries=2)
+    said = scene.repair("archive")
+    assert not scene.kv.get_many([b"session", *LOST])
+    assert "For an earlier loss or a later mistake, choose a time with --list and --at" in said
 
 
 def test_a_state_without_the_lost_pages_is_refused_with_a_command_that_brings_them_back(
@@ -133,14 +141,15 @@ def test_a_stopped_backup_repairs_a_mistake_long_after_a_recovery(
     assert scene.kv.get("order") == b"paid"
 
 
-def test_keys_that_were_deleted_between_two_recoveries_prove_no_loss(scene: Scene) -> None:
+def test_keys_that_were_deleted_between_two_recoveries_are_not_offered(scene: Scene) -> None:
     scene.kv.put_many({"survived": "yes", "session": "valid"})
     scene.record_present()
     for _ in range(2):
         scene.recover()
         scene.kv.delete("session")
         scene.record_present()
-    assert "may have deleted" in scene.repair("archive")
+    assert "kvstore restore" not in scene.repair("archive")
+    assert scene.kv.get("session") is None
 
 
 def test_keys_that_another_repair_writes_meanwhile_are_not_reported_as_deleted(

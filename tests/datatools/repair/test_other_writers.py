@@ -48,7 +48,8 @@ def test_keys_that_are_written_after_the_plan_or_just_before_the_repairs_write_s
         scene.kv.delete_many(("early/updated, then deleted", "early/added, then deleted"))
 
     def write_just_before(key: bytes) -> None:
-        scene.kv.put_many({key: "theirs"})
+        if key.startswith(b"late/"):  # writing an early key again would hide a write of the repair
+            scene.kv.put_many({key: "theirs"})
 
     def keys(*names: str) -> list[str]:
         return [f"{when}/{name}" for when in ("early", "late") for name in names]
@@ -71,7 +72,8 @@ def test_keys_that_are_written_after_the_plan_or_just_before_the_repairs_write_s
     staying -= {"early/updated, then deleted", "early/added, then deleted"}
     assert dict(scene.kv.scan()) == {key.encode(): b"theirs" for key in staying}
     assert "restored 0 missing records" in said
-    assert "overwrote 0 and deleted 0" in said
+    assert "overwrote 0 and deleted 0, as in the backup" in said
+    assert said.endswith("; 10 possible conflicts\n")
 
 
 def test_a_root_that_is_written_while_the_pages_are_copied_stays(

@@ -39,7 +39,8 @@ def test_the_printed_commands_bring_back_all_that_a_continuous_backup_has(scene:
     before = dict(scene.kv.scan_records())
 
     advice = scene.repair("archive")
-    assert "4 updates and 1 deletion that the cluster has lost" in advice
+    assert "4 updates and 1 deletion that the cluster seems to have lost" in advice
+    assert "their new keys and values count among these" in advice
     assert dict(scene.kv.scan()) == {key: record.value for key, record in before.items()}
 
     reapplied = scene.run(*printed_command(advice))
@@ -123,7 +124,8 @@ def test_a_file_from_long_after_an_earlier_recovery_says_why_it_cannot_reapply(
     scene.kv.put_many(OLD)
     scene.run("backup", "file.backup")
     scene.recover()
-    assert "only within a million log entries" in scene.repair("file.backup", ALL, "--reapply")
+    for flags in ((), ("--reapply",)):
+        assert "only within a million log entries" in scene.repair("file.backup", ALL, *flags)
 
 
 def test_the_printed_command_does_not_name_a_pipe(scene: Scene) -> None:

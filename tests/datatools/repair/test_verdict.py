@@ -8,10 +8,11 @@ import pytest
 
 from kvstore.cluster.lineage import RecoveryRecord
 from kvstore.datatools.archive.repair.lineage import is_in_lineage, is_log_in_lineage
-from kvstore.datatools.archive.repair.saved import Timing
-from kvstore.datatools.archive.repair.verdict import Choice, Findings, OlderState, Verdict, decide
+from kvstore.datatools.archive.repair.verdict import Backup, Findings, OlderState, Verdict, decide
 
-NAMED, NEWEST, OVERTAKEN = Choice
+NAMED = {"is_named": True}
+NEWEST = {"is_named": False}
+RUNNING = {"is_named": False, "is_running": True}
 REPAIR, ADD_NO_KEYS, REFUSE = Verdict
 
 NOTHING = Findings(older_than_recovery=1)
@@ -20,20 +21,20 @@ EMPTIED = Findings()
 """A backup of partitions that have no key from before the recovery."""
 
 
-def older(*, is_latest_loss: bool = True, **found: int) -> OlderState:
-    return OlderState(0, Findings(**found), is_latest_loss)
+def older(*, has_earlier_loss: bool = False, **found: int) -> OlderState:
+    return OlderState(0, Findings(**found), has_earlier_loss)
 
 
 LOST_KEYS = older(missing=1, has_history=True)
 LOST_PAGES = older(mendable=1)
 LOST_UPDATES = older(lost_updates=1, has_history=True)
 PERHAPS_DELETED = older(missing=1)
-EARLIER_LOSS = older(missing=1, has_history=True, is_latest_loss=False)
+EARLIER_LOSS = older(has_earlier_loss=True)
 
 AFTER_THE_RECOVERY = {
     "the newest state lacks lost keys": (KEYS, NEWEST, LOST_KEYS, REFUSE),
     "the newest state lacks lost pages": (KEYS, NEWEST, LOST_PAGES, REFUSE),
-    "a running backup lacks lost keys": (KEYS, OVERTAKEN, LOST_KEYS, REFUSE),
+    "a running backup lacks lost keys": (KEYS, RUNNING, LOST_KEYS, REFUSE),
     "a named time is of no use": (NOTHING, NAMED, LOST_KEYS, REFUSE),
     "a named time repairs a later mistake": (KEYS, NAMED, LOST_KEYS, REPAIR),
     "a named time has done so before": (Findings(restored_earlier=1), NAMED, LOST_KEYS, REPAIR),
@@ -43,9 +44,9 @@ AFTER_THE_RECOVERY = {
     "an older state only may help": (NOTHING, NEWEST, PERHAPS_DELETED, REPAIR),
     "the partitions were emptied": (EMPTIED, NEWEST, PERHAPS_DELETED, REFUSE),
     "the partitions were emptied, and are repaired": (EMPTIED, NEWEST, older(), REPAIR),
-    "a running backup has just-deleted keys": (KEYS, OVERTAKEN, older(), ADD_NO_KEYS),
-    "it has only those": (Findings(missing=1), OVERTAKEN, PERHAPS_DELETED, REFUSE),
-    "it has pages": (Findings(mendable=1), OVERTAKEN, PERHAPS_DELETED, ADD_NO_KEYS),
+    "a running backup has just-deleted keys": (KEYS, RUNNING, older(), ADD_NO_KEYS),
+    "it has only those": (Findings(missing=1), RUNNING, PERHAPS_DELETED, REFUSE),
+    "it has pages": (Findings(mendable=1), RUNNING, PERHAPS_DELETED, ADD_NO_KEYS),
     "the recovery was repeated": (KEYS, NEWEST, EARLIER_LOSS, ADD_NO_KEYS),
     "a file has emptied partitions": (EMPTIED, NAMED, None, REFUSE),
     "a file has partitions that survived": (NOTHING, NAMED, None, REPAIR),
@@ -56,18 +57,19 @@ AFTER_THE_RECOVERY = {
 @pytest.mark.parametrize("case", AFTER_THE_RECOVERY)
 def test_the_verdict_on_a_backup_from_after_the_recovery(case: str) -> None:
     found, choice, older_state, verdict = AFTER_THE_RECOVERY[case]
-    assert decide(found, Timing.AFTER_RECOVERY, choice, older_state) is verdict
+    assert decide(Backup(found, is_after_recovery=True, older=older_state, **choice)) is verdict
 
 
-@pytest.mark.parametrize("timing", [Timing.BEFORE_RECOVERY, Timing.NO_RECOVERY])
 @pytest.mark.parametrize("found", [EMPTIED, NOTHING, KEYS])
-def test_a_backup_from_before_any_loss_is_used(timing: Timing, found: Findings) -> None:
-    assert decide(found, timing, NEWEST, None) is REPAIR
+def test_a_backup_from_before_any_loss_is_used(found: Findings) -> None:
+    assert decide(Backup(found, is_named=False, is_after_recovery=False)) is REPAIR
 
 
-def test_a_state_between_a_rollback_and_its_recovery_is_refused_only_on_proof() -> None:
-    assert decide(KEYS, Timing.BEFORE_RECOVERY, NEWEST, LOST_KEYS) is REFUSE
-    assert decide(KEYS, Timing.BEFORE_RECOVERY, NEWEST, EARLIER_LOSS) is REPAIR
+@pytest.mark.parametrize(("state", "verdict"), [(LOST_KEYS, REFUSE), (EARLIER_LOSS, REPAIR)])
+def test_a_state_between_a_rollback_and_its_recovery_is_refused_only_on_proof(
+    state: OlderState, verdict: Verdict
+) -> None:
+    assert decide(Backup(KEYS, is_named=False, is_after_recovery=False, older=state)) is verdict
 
 
 SECOND = 1_000_000

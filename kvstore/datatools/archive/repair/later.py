@@ -27,7 +27,7 @@ class Absence(NamedTuple):
     """The keys that no program is known to have written since the recovery."""
     written: int
     """The number of keys that a program, or another repair, has put in the meantime."""
-    deleted: int
+    deleted: list[bytes]
 
 
 class LaterKeys:
@@ -53,11 +53,11 @@ class LaterKeys:
     async def explain(self, absent: Collection[bytes]) -> Absence:
         """Tells the lost keys among the backup's `absent` keys from those that were written."""
         if self._saved.timing is not Timing.BEFORE_RECOVERY:
-            return Absence(list(absent), written=0, deleted=0)
+            return Absence(list(absent), written=0, deleted=[])
         changed = await self.among(absent)
         present = await self._client.get_many(sorted(changed))
         lost = [key for key in absent if key not in changed]
-        return Absence(lost, written=len(present), deleted=len(changed) - len(present))
+        return Absence(lost, written=len(present), deleted=sorted(changed - present.keys()))
 
     async def among(self, keys: Collection[bytes]) -> set[bytes]:
         """Returns which of `keys` were written between the recovery and this call."""

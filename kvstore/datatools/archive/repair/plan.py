@@ -18,9 +18,10 @@ from kvstore.datatools.archive.repair.collections import Collections, Databases,
 from kvstore.datatools.archive.repair.later import LaterKeys, later_keys
 from kvstore.datatools.archive.repair.saved import Origin, SavedKeys, Timing
 from kvstore.datatools.archive.repair.verdict import Findings
+from kvstore.datatools.archive.replace import EXAMPLES_MAX, Effect, Tally
 from kvstore.datatools.archive.table import BackupTable, backup_table
 from kvstore.datatools.bulk.rows import Row
-from kvstore.datatools.bulk.special_keys import collection_id_in
+from kvstore.datatools.bulk.special_keys import collection_id_in, is_internal
 from kvstore.datatools.bulk.writer import in_batches
 from kvstore.errors import PermissionDenied
 
@@ -36,6 +37,10 @@ class Plan:
     """The keys that have lost an update or a deletion."""
     databases: Databases
     findings: Findings = field(default_factory=Findings)
+    changes: Tally = field(default_factory=Tally)
+    """What `--reapply` would do to the keys that differ from the backup."""
+    conflicts: list[bytes] = field(default_factory=list)
+    """The first few of the possible conflicts."""
 
 
 @contextmanager
@@ -107,11 +112,24 @@ class _Planner:
                 updated.append(row)
             else:
                 self._findings.kept += 1
+                if current.value != row.value or bool(current.expiry_ms) != bool(row.ttl_ms):
+                    self._keep_different(key, current)
         absence = await self._later.explain(absent)
         self._findings.kept += absence.written
-        self._findings.deleted_later += absence.deleted
+        self._findings.deleted_later += len(absence.deleted)
+        for key in absence.deleted:
+            self._keep_different(key, None)
         await for_each((absent[key] for key in absence.lost), self._plan_addition)
         await for_each(updated, self._plan_update)
+
+    def _keep_different(self, key: bytes, current: Record | None) -> None:
+        """Counts a key that differs from the backup, and stays. None stands for a key that was
+        deleted since the recovery."""
+        self._plan.changes.add(key, Effect.KEEP)
+        if current is None or self._saved.may_conflict(key, current):
+            self._findings.conflicts += 1
+            if self._findings.conflicts <= EXAMPLES_MAX:
+                self._plan.conflicts.append(key)
 
     def _note_age(self, record: Record, current: Record | None) -> None:
         if record.mod_revision <= self._saved.cluster.recovery_index:
@@ -127,11 +145,13 @@ class _Planner:
         self._plan.missing.add_keys([row.key])
         if await self._is_whole(row):
             self._findings.missing += 1
+            self._plan.changes.add(row.key, Effect.ADD)
 
     async def _plan_update(self, row: Row[bytes]) -> None:
         self._plan.outdated.add_keys([row.key])
         if await self._is_whole(row):
             self._findings.lost_updates += 1
+            self._plan.changes.add(row.key, Effect.OVERWRITE)
 
     async def _is_whole(self, row: Row[bytes]) -> bool:
         """Returns False for a collection that lacks pages, which a repair can only report."""
@@ -151,9 +171,18 @@ class _Planner:
         async with aclosing(self._client.scan_records(prefix=prefix)) as records:
             async for key, record in records:
                 self._plan.databases.note(key, record)
-                if self._saved.is_outdated(key, record) and self._saved.row_of(key) is None:
-                    self._plan.outdated.add_keys([key])
-                    self._findings.lost_deletions += 1
+                is_data = self._saved.is_wanted(key) and not is_internal(key, record)
+                if is_data and self._saved.row_of(key) is None:
+                    self._plan_deletion(key, record)
+
+    def _plan_deletion(self, key: bytes, current: Record) -> None:
+        """Takes a key that only the cluster has, and deletes it if its deletion was lost."""
+        if self._saved.is_outdated(key, current):
+            self._plan.outdated.add_keys([key])
+            self._findings.lost_deletions += 1
+            self._plan.changes.add(key, Effect.DELETE)
+        else:
+            self._keep_different(key, current)
 
     async def _may_scan(self, prefix: bytes) -> bool:
         """Returns False if the user may not read `prefix`, and the repair can do without that."""

@@ -140,7 +140,7 @@ class SavedKeys:
 
     def is_outdated(self, key: bytes, current: Record) -> bool:
         """Returns whether the cluster's `current` record has lost a later write or deletion."""
-        if not self._is_within_mark(key, current):
+        if not self._is_within_mark(key, current.mod_revision):
             return False
         if not self.is_wanted(key) or is_internal(key, current):
             return False
@@ -153,10 +153,19 @@ class SavedKeys:
             return True  # the lost write may have changed only the TTL
         return record.value != current.value
 
-    def _is_within_mark(self, key: bytes, current: Record) -> bool:
+    def may_conflict(self, key: bytes, current: Record) -> bool:
+        """Returns whether a write since the recovery may hide a lost one. The cluster's `current`
+        record must differ from the backup."""
+        is_later = current.mod_revision >= self.cluster.recovery_index
+        if self.timing is not Timing.BEFORE_RECOVERY or not is_later:
+            return False
+        # If the backup lacks the key, a deletion was lost only if the key is older than the backup.
+        return self.table.get(key) is not None or self._is_within_mark(key, current.create_revision)
+
+    def _is_within_mark(self, key: bytes, revision: int) -> bool:
         partition = self.partition_of(key)
         return any(
-            key.startswith(prefix) and current.mod_revision <= mark.get(partition, 0)
+            key.startswith(prefix) and revision <= mark.get(partition, 0)
             for prefix, mark in self.marks.items()
         )
 

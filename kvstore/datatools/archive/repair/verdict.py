@@ -1,16 +1,21 @@
 """Decides whether a repair may use its backup, before anything is written. Does no I/O.
 
-A backup from after the loss cannot have the lost keys. But somebody may use one to repair a later
-mistake, so the repair never chooses an older state unasked. It names that state, and refuses only
-on proof.
+A backup from before the loss is always used. One from after the loss cannot have the lost keys,
+but an operator may mean it for a later mistake. The first rule that fits decides:
+
+1. The operator has named no time, and the continuous backup has an older state with data that are
+   certainly lost. The repair refuses, and names that state. It never chooses one unasked.
+2. The backup can repair nothing, although data are certainly lost. The repair refuses, because
+   success would mislead.
+3. The operator has named no time, and can hardly mean the newest state. The repair adds none of
+   its keys, because programs have deleted them since the recovery.
+4. Otherwise the repair uses the backup.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum, auto
-
-from kvstore.datatools.archive.repair.saved import Timing
 
 
 @dataclass(slots=True)
@@ -23,6 +28,8 @@ class Findings:
     lost_deletions: int = 0
     mendable: int = 0
     """Collections of the cluster that lack pages, and that the backup can make whole."""
+    conflicts: int = 0
+    """Keys that differ from the backup, but were written or deleted since the recovery."""
     kept: int = 0
     expired: int = 0
     deleted_later: int = 0
@@ -45,43 +52,35 @@ class Findings:
         """Whether the backup can repair anything, or has done so in an earlier run."""
         return any((self.missing, self.outdated, self.mendable, self.restored_earlier))
 
+    @property
+    def proves_loss(self) -> bool:
+        """Whether the backup has keys or pages that the cluster has lost, and not just deleted."""
+        return self.mendable > 0 or (self.missing > 0 and self.has_history)
+
 
 @dataclass(frozen=True, slots=True)
 class OlderState:
-    """The last state of a continuous backup before a loss, and what only that state can repair."""
+    """The last state of a continuous backup before the latest loss."""
 
     time_ms: int
     findings: Findings
-    is_latest_loss: bool
-    """The history does not show the deletions between an earlier loss and the last recovery."""
-
-    @property
-    def has_lost_keys(self) -> bool:
-        """Whether the state has keys or pages that the cluster lacks."""
-        return self.findings.missing > 0 or self.findings.mendable > 0
-
-    @property
-    def are_keys_certain(self) -> bool:
-        """Whether the missing keys were lost, and not deleted since."""
-        return self.findings.has_history and self.is_latest_loss
-
-    @property
-    def proves_loss(self) -> bool:
-        """Whether the cluster has certainly lost something that this state has."""
-        if self.findings.mendable:
-            return True
-        return self.findings.missing > 0 and self.are_keys_certain
+    """What only this state can repair."""
+    has_earlier_loss: bool = False
+    """Whether the continuous backup has also recorded a loss before this state."""
 
 
-class Choice(Enum):
-    """How the state for a repair was chosen."""
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """What is known of the backup that a repair was given."""
 
-    NAMED = auto()
-    """The operator has named a file, or a time."""
-    NEWEST = auto()
-    """It is the newest state of a continuous backup."""
-    OVERTAKEN = auto()
-    """It was the newest state, but is only the recovered cluster's state of moments ago."""
+    findings: Findings
+    is_named: bool
+    """Whether the operator has named a file or a time, and not left it at the newest state."""
+    is_after_recovery: bool
+    is_running: bool = False
+    """Whether it is a continuous backup that is still recording, and so only moments old."""
+    older: OlderState | None = None
+    """Given if it is a continuous backup's state from after a loss."""
 
 
 class Verdict(Enum):
@@ -89,41 +88,33 @@ class Verdict(Enum):
 
     REPAIR = auto()
     ADD_NO_KEYS = auto()
-    """The keys that the cluster lacks were deleted since the recovery, so they stay absent."""
+    """It only mends Redis collections."""
     REFUSE = auto()
-    """The backup provably lacks the lost keys."""
 
 
-def decide(found: Findings, timing: Timing, choice: Choice, older: OlderState | None) -> Verdict:
-    """Returns the verdict on a backup. `older` is given if the backup is from after a loss."""
-    if older is not None and older.proves_loss and choice is not Choice.NAMED:
+def decide(backup: Backup) -> Verdict:
+    """Applies the four rules of this module."""
+    if not backup.is_named and backup.older is not None and backup.older.findings.proves_loss:
         return Verdict.REFUSE
-    if _were_keys_deleted(timing, choice, older):
-        verdict = Verdict.ADD_NO_KEYS
-        is_of_use = found.mendable > 0
-    else:
-        verdict = Verdict.REPAIR
-        is_of_use = found.is_of_use
-    if not is_of_use and _lacks_lost_keys(found, timing, older):
+    adds_keys = not _is_hardly_meant(backup)
+    is_of_use = backup.findings.is_of_use if adds_keys else backup.findings.mendable > 0
+    if not is_of_use and _lacks_lost_data(backup):
         return Verdict.REFUSE
-    return verdict
+    return Verdict.REPAIR if adds_keys else Verdict.ADD_NO_KEYS
 
 
-def _were_keys_deleted(timing: Timing, choice: Choice, older: OlderState | None) -> bool:
-    """Returns whether the repair is for the loss, although its backup has only later keys."""
-    if timing is not Timing.AFTER_RECOVERY or choice is Choice.NAMED:
+def _lacks_lost_data(backup: Backup) -> bool:
+    """Returns whether the cluster has certainly lost data that `backup` lacks."""
+    # A recovery has emptied the partitions if none of their keys is older than that recovery.
+    were_emptied = backup.findings.older_than_recovery == 0
+    if backup.older is None:
+        return were_emptied and backup.is_after_recovery
+    older = backup.older.findings
+    return older.proves_loss or (were_emptied and older.missing > 0)
+
+
+def _is_hardly_meant(backup: Backup) -> bool:
+    """Returns whether the operator is after a loss, and not after a mistake since the recovery."""
+    if backup.is_named or not backup.is_after_recovery:
         return False
-    if choice is Choice.OVERTAKEN:
-        return True
-    # The recovery is recent, and an earlier loss may be waiting for its repair.
-    return older is not None and older.has_lost_keys and older.findings.has_history
-
-
-def _lacks_lost_keys(found: Findings, timing: Timing, older: OlderState | None) -> bool:
-    """Returns whether it is certain that the cluster has lost keys which the backup lacks."""
-    has_emptied_partitions = found.older_than_recovery == 0
-    if older is None:
-        return timing is Timing.AFTER_RECOVERY and has_emptied_partitions
-    if older.proves_loss:
-        return True
-    return older.has_lost_keys and has_emptied_partitions
+    return backup.is_running or (backup.older is not None and backup.older.has_earlier_loss)
