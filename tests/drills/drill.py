@@ -16,7 +16,9 @@ from pathlib import Path
 from random import Random
 
 from kvstore import Client
+from kvstore.cluster.errors import OUTDATED_COPY
 from tests.drills.application import Application, Connection
+from tests.drills.bank import Bank
 from tests.drills.commands import TIMEOUT_S, Job, Shell
 from tests.drills.ledger import require_equal, require_one_of
 from tests.drills.site import Site
@@ -48,6 +50,7 @@ class Drill:
         self.random = Random(seed)
         self.shell = Shell(folder)
         self.app = Application(Random(f"application {seed}"))
+        self.bank = Bank(self.shell, Random(f"bank {seed}"))
         self.ledger = self.app.ledger
         self.archive = "archive"
         self.interval = "1s"
@@ -92,6 +95,7 @@ class Drill:
         self.start_mirror()
         self.start_application(self.main)
         self.app.fill()
+        self.bank.open(self.main)
 
     def issue_tokens(self) -> None:
         for user in _ROLES:
@@ -231,6 +235,9 @@ class Drill:
         self.main.cluster.kill_all()
         self.standby.cluster.kill_all()
         self._restore_a_listed_time()
+        logs = [*self.shell.folder.glob("site*/n*/*.log")]
+        assert logs
+        assert not [log for log in logs if OUTDATED_COPY in log.read_text()]
 
     def _listed_spans(self, covered: Covered) -> list[tuple[float, float]]:
         lines = self.shell.run(f"restore {covered.archive} --list --output json").out.splitlines()

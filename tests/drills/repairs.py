@@ -1,17 +1,20 @@
-"""Follows "Restore the keys of lost partitions" after a recovery, and judges the result."""
+"""Follows either way of "Restore the lost writes" after a recovery, and judges the result."""
 
 from __future__ import annotations
 
+import json
 import re
 import time
 from collections.abc import Set
 from dataclasses import dataclass
+from datetime import datetime
 from enum import StrEnum, auto
 
 from tests.drills.application import FLASH_TTL_S
+from tests.drills.bank import TOTAL
 from tests.drills.commands import Job
 from tests.drills.drill import Drill
-from tests.drills.ledger import UNREADABLE, State, differences
+from tests.drills.ledger import UNREADABLE, State, differences, require_equal
 from tests.support.waiting import block_until
 
 _INTERVALS = ("1s", "250ms", "7s")
@@ -59,15 +62,47 @@ class Loss:
     """Whether `saved` is newer than the state that has survived."""
 
 
-def repair(drill: Drill, loss: Loss) -> None:
-    """Repairs the main site beside its application. The ledger continues from the recovery."""
-    app, shell = drill.app, drill.shell
-    name = {Source.FILE: "nightly", Source.STANDBY: "standby"}.get(loss.source)
-    if loss.source is Source.STANDBY:
-        shell.run(f"backup standby.backup {drill.standby.flags}")
-    partitions = ",".join(map(str, sorted(loss.partitions)))
-    file = f"{name}.backup" if name else drill.archive
-    line = f"restore {file} --missing-in {partitions} {drill.main.flags}"
+def _backup_of(drill: Drill, source: Source) -> str:
+    if source is Source.STANDBY:
+        drill.shell.run(f"backup standby.backup {drill.standby.flags}")
+        return "standby.backup"
+    return "nightly.backup" if source is Source.FILE else drill.archive
+
+
+def return_to_one_moment(drill: Drill, loss: Loss) -> None:
+    """Puts all keys back to the backup's state. Every rule over several keys must hold again."""
+    shell, flags, backup = drill.shell, drill.main.flags, _backup_of(drill, loss.source)
+    drill.app.stop()
+    if loss.source is Source.ARCHIVE and drill.backup is not None:
+        drill.start_application(drill.main)
+        drill.await_copies()  # so its newest state is from after the loss
+        drill.app.stop()
+        backup += f" --at '{_last_time_before(drill, loss.time_s)}'"
+    drill.end_coverage()
+    shell.run(f"backup before-repair.backup {flags}")
+    line = f"restore {backup} --replace --all --yes --token-file app.token {flags}"
+    drill.interrupt(line)
+    shell.run(line)
+    drill.start_application(drill.main)
+    require_equal(drill.app.read(), loss.saved, "after the return to one moment")
+    assert drill.bank.total(drill.main) == TOTAL
+    drill.ledger.continue_from(loss.saved, drill.ledger.users)
+
+
+def _last_time_before(drill: Drill, loss_s: float) -> str:
+    lines = drill.shell.run(f"restore {drill.archive} --list --output json").out.splitlines()
+    spans = [row for row in map(json.loads, lines) if row["kind"] == "restorable"]
+    return max(
+        row["to"] for row in spans if datetime.fromisoformat(row["from"]).timestamp() < loss_s
+    )
+
+
+def merge(drill: Drill, loss: Loss) -> None:
+    """Merges the backup into the main site, beside its application. The ledger continues from the
+    recovery. Odd seeds leave out `--reapply` at first, as the scripts of earlier releases do."""
+    app, partitions = drill.app, ",".join(map(str, sorted(loss.partitions)))
+    flags = drill.main.flags if drill.seed % 2 else f"--reapply {drill.main.flags}"
+    line = f"restore {_backup_of(drill, loss.source)} --missing-in {partitions} {flags}"
     block_until(lambda: time.time() > loss.time_s + FLASH_TTL_S + 1)
     drill.end_coverage()
     traces, messages = _traces(drill), app.subscribe()
@@ -79,6 +114,9 @@ def repair(drill: Drill, loss: Loss) -> None:
     drill.start_application(drill.main)
     found = app.read()
     wrong += differences(found, _expected(drill, loss, found, said))
+    total = drill.bank.total(drill.main)
+    if total != TOTAL and "transactions may be applied in part" not in said:
+        wrong.append(f"the bank's sum is {total} instead of {TOTAL}")
     assert not wrong, "\n".join([f"after a repair that said: {said}", *wrong])
     drill.ledger.continue_from(found, drill.ledger.users)
     for key in [key for key, value in found.items() if value == UNREADABLE]:

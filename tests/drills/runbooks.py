@@ -7,10 +7,11 @@ import shutil
 import time
 from datetime import datetime
 
+from tests.drills.bank import TOTAL
 from tests.drills.commands import TIMEOUT_S
 from tests.drills.drill import Drill
 from tests.drills.ledger import REDIS, UNREADABLE, State, require_equal, require_one_of
-from tests.drills.repairs import BackupStop, Loss, Source, repair, vary_backup
+from tests.drills.repairs import BackupStop, Loss, Source, merge, return_to_one_moment, vary_backup
 from tests.drills.site import Site
 from tests.support.waiting import block_until
 
@@ -20,7 +21,8 @@ def _ordinary_day(drill: Drill) -> State:
     drill.change_users(drill.main)
     drill.app.work(10)
     drill.app.leave_traces()
-    drill.shell.run(f"backup nightly.backup {drill.main.flags}")
+    with drill.bank.transferring(drill.main):
+        drill.shell.run(f"backup nightly.backup {drill.main.flags}")
     saved = drill.ledger.state
     drill.app.work(15)
     drill.await_copies()
@@ -44,7 +46,7 @@ def _doomed_work(drill: Drill, stop: BackupStop) -> State:
 def _listed(plan: str, effect: str) -> set[int]:
     """Returns the partitions for which `recover` has announced `effect`."""
     line = re.search(rf"partitions {effect}.*: (.*)", plan)
-    runs = [[*map(int, run.split("-"))] for run in line[1].split(", ")] if line else []
+    runs = [[*map(int, run.split("-"))] for run in line[1].split(",")] if line else []
     return {number for run in runs for number in range(run[0], run[-1] + 1)}
 
 
@@ -62,8 +64,17 @@ def _recover(drill: Drill, what: str) -> None:
     drill.start_application(drill.main)
 
 
-def _repair_and_protect(drill: Drill, loss: Loss, stop: BackupStop) -> None:
-    drill.app.work()
+def _stop_services(drill: Drill) -> None:
+    """Follows the first step of both runbooks. In odd seeds, the operator forgets the backup."""
+    drill.app.stop()
+    drill.stop_mirror()
+    if drill.seed % 2 == 0:
+        drill.stop_backup()
+
+
+def _merge_beside_the_application(drill: Drill, loss: Loss, stop: BackupStop) -> None:
+    with drill.bank.transferring(drill.main):
+        drill.app.work()
     if loss.source is Source.ARCHIVE and drill.backup is not None:
         drill.await_copies()
         drill.end_coverage()
@@ -71,26 +82,37 @@ def _repair_and_protect(drill: Drill, loss: Loss, stop: BackupStop) -> None:
             drill.stop_backup()
         drill.app.work()  # so that the backup's newest state has keys which are deleted now
     if loss.partitions:
-        repair(drill, loss)
+        merge(drill, loss)
+
+
+def _repair_and_protect(drill: Drill, loss: Loss, stop: BackupStop, *, merges: bool) -> None:
+    if merges:
+        _merge_beside_the_application(drill, loss, stop)
+    else:
+        return_to_one_moment(drill, loss)
     if drill.backup is None:
         drill.start_backup(drill.main)
     drill.start_mirror(overwrite=True)
     drill.finish()
 
 
-def lose_majority(drill: Drill, source: Source, *, nodes: int) -> None:
+def lose_majority(drill: Drill, source: Source, *, nodes: int, merges: bool) -> None:
     """One node survives, which has missed the last writes. Of four nodes, it lacks a partition."""
-    stop = vary_backup(drill, source)
+    stop = vary_backup(drill, source) if merges else BackupStop.NEVER
     drill.set_up(nodes)
     site, shell, ledger = drill.main, drill.shell, drill.ledger
     in_file, survivor = _ordinary_day(drill), drill.random.choice(site.nodes)
     block_until(lambda: shell.start(f"scrub {site.flags}").wait().code == 0, within_s=TIMEOUT_S)
-    site.cluster.stop(survivor)
+    with drill.bank.transferring(site):
+        site.kill(survivor)
     survived = ledger.state
     recorded = _doomed_work(drill, stop)
-    site.lost = [node for node in site.nodes if node != survivor]
-    site.kill(*site.lost)
+    with drill.bank.transferring(site):
+        site.lost = [node for node in site.nodes if node != survivor]
+        site.kill(*site.lost)
     saved, lost_s = in_file if source is Source.FILE else recorded, time.time()
+    if not merges:
+        _stop_services(drill)
 
     site.cluster.start(survivor, wait=False)
     lost = f"--lost {','.join(site.lost)}"
@@ -111,7 +133,8 @@ def lose_majority(drill: Drill, source: Source, *, nodes: int) -> None:
     block_until(lambda: shell.start(status).has_ended(TIMEOUT_S) and _is_settled(drill), "settled")
     is_saved_newer = source is not Source.FILE
     partitions = empty if empty and not is_saved_newer else empty | at_risk
-    _repair_and_protect(drill, Loss(lost_s, partitions, source, saved, is_saved_newer), stop)
+    loss = Loss(lost_s, partitions, source, saved, is_saved_newer)
+    _repair_and_protect(drill, loss, stop, merges=merges)
 
 
 def _is_settled(drill: Drill) -> bool:
@@ -120,25 +143,29 @@ def _is_settled(drill: Drill) -> bool:
     return drill.shell.jobs[-1].code == 0
 
 
-def roll_back(drill: Drill, source: Source) -> None:
+def roll_back(drill: Drill, source: Source, *, merges: bool) -> None:
     """All volumes are put back to a copy that lacks the last writes."""
-    stop = vary_backup(drill, source)
+    stop = vary_backup(drill, source) if merges else BackupStop.NEVER
     drill.set_up(drill.random.choice((1, 1, 3)))
     site, ledger = drill.main, drill.ledger
     volumes, copies = site.cluster.data_dir, drill.shell.folder / "copies"
     _ordinary_day(drill)
-    site.kill()
+    with drill.bank.transferring(site):
+        site.kill()
     for node in site.nodes:
         shutil.copytree(volumes / node, copies / node)
     copied = ledger.entries[-1]
     site.cluster.up()
     drill.change_users(site)
     saved = _doomed_work(drill, stop)
-    drill.shell.run(f"backup nightly.backup --force {site.flags}")
-    lost_s = time.time()
     drill.app.stop()
+    with drill.bank.transferring(site):
+        drill.shell.run(f"backup nightly.backup --force {site.flags}")
+        lost_s = time.time()
+        site.kill()
     drill.stop_mirror()
-    site.kill()
+    if not merges:
+        _stop_services(drill)
     for node in site.nodes:
         shutil.rmtree(volumes / node)
         (copies / node).rename(volumes / node)
@@ -148,7 +175,9 @@ def roll_back(drill: Drill, source: Source) -> None:
     require_equal(drill.app.read(), copied.state, "after the recovery")
     assert site.guests(drill.shell) == copied.users
     ledger.continue_from(copied.state, copied.users)
-    _repair_and_protect(drill, Loss(lost_s, set(range(site.partitions)), source, saved), stop)
+    assert drill.bank.total(site) == TOTAL
+    loss = Loss(lost_s, set(range(site.partitions)), source, saved)
+    _repair_and_protect(drill, loss, stop, merges=merges)
 
 
 def lose_all_nodes(drill: Drill, source: Source) -> None:
@@ -160,7 +189,8 @@ def lose_all_nodes(drill: Drill, source: Source) -> None:
     drill.app.work()
     drill.app.stop()
     drill.end_coverage()
-    drill.main.kill()
+    with drill.bank.transferring(drill.main):
+        drill.main.kill()
     drill.stop_backup()
     drill.stop_mirror()
 
@@ -177,6 +207,7 @@ def lose_all_nodes(drill: Drill, source: Source) -> None:
         require_equal(found, in_file, "after the restore")
     else:
         require_one_of(found, ledger.between(current_s), "after the restore")
+    assert drill.bank.total(site) == TOTAL
     assert site.guests(shell) == ledger.users
     ledger.continue_from(found, ledger.users)
     drill.start_backup(site, in_new_directory=True)
@@ -202,7 +233,8 @@ def lose_site(drill: Drill, *, returns: bool) -> None:
     drill.app.work(60)
     drill.app.stop()
     drill.end_coverage()
-    drill.main.kill()
+    with drill.bank.transferring(drill.main):
+        drill.main.kill()
 
     first = drill.interrupt(f"promote {standby.flags}")
     promotion = shell.start(f"promote {standby.flags}").wait()
@@ -213,6 +245,7 @@ def lose_site(drill: Drill, *, returns: bool) -> None:
     if promised := re.search(r"has every write of cluster \w+ before (.*)", promotion.out):
         current_s = max(current_s, datetime.fromisoformat(promised[1]).timestamp())
     require_one_of(found, ledger.between(current_s), "after the promotion")
+    assert drill.bank.total(standby) == TOTAL
     ledger.continue_from(found, standby.guests(shell))
     drill.start_backup(standby, in_new_directory=True)
     drill.await_copies()
