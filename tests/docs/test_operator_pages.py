@@ -67,4 +67,11 @@ def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -
         operator.stop("n3", signal.SIGKILL)
         operator.follow("Replace a machine")
         assert operator.type("kvstore get greeting").strip() == "hello"
+
+        operator.type(
+            "kvstore serve --node-id n9 --listen 10.0.3.1:7001 --data-dir /var/lib/kvstore"
+            " --initial-nodes n9=10.0.3.1:7001 --partitions 1"
+        )
+        operator.follow("Make a staging cluster")
+        assert operator.type("kvstore get greeting --endpoints 10.0.3.1:7001").strip() == "hello"
         assert not operator.unread

@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import shutil
 import signal
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from kvstore import Client
+from kvstore.security.tls import Tls
 from tests.docs.application import Application
 from tests.docs.console import Operator
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 LOST = "A majority is lost for good"
 ROLLED_BACK = "All volumes were rolled back"
+ONE_MOMENT = "Return to one moment"
+MERGE = "Merge key by key"
 
 
 def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path: Path) -> None:
@@ -58,3 +64,90 @@ def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path:
         assert int(operator.type("kvstore put greeting again").split()[-1]) > lost_revision
         assert application.state() == kept
         assert not {LOST, ROLLED_BACK} & operator.unread.keys()
+
+
+class ServiceOperator(Operator):
+    """Also has the services of the examples: a continuous backup, and a program that logs in."""
+
+    def type(self, command: str, *, exit_code: int = 0) -> str:
+        words = command.split()
+        if words[0] != "systemctl" or "kvstore-backup" not in words:
+            return super().type(command, exit_code=exit_code)
+        if words[1] == "stop":
+            return self.stop_backup()
+        self.type(
+            "kvstore backup --continuous archive --token-file backup.token > backup.log 2>&1 &"
+            " echo $! > backup.pid; until grep -s 'wrote a base' backup.log; do sleep 0.1; done"
+        )
+        with self.client(words[-1]) as kv:
+            return str(kv.count())
+
+    def stop_backup(self) -> str:
+        return self.type("! test -f backup.pid || kill -KILL $(cat backup.pid); rm -f backup.pid")
+
+    def client(self, user: str) -> Client:
+        tls, token = Tls(self.folder / "certs/ca.pem"), self.folder / f"{user}.token"
+        return Client(self._local("10.0.0.1:7001"), tls=tls, token=token, timeout_s=60)
+
+    def lose(self, write: Callable[[Client], object], last_key: str) -> None:
+        """Rolls the volume back to before `write`, which the continuous backup has recorded."""
+        volume, copy = self.folder / "n1", self.folder / "copy"
+        self.stop("n1")
+        shutil.copytree(volume, copy)
+        self.restart("n1")
+        with self.client("ada") as kv:
+            write(kv)
+            value = kv.get(last_key).decode()
+        history = f"kvstore history {last_key} --backup archive || true"
+        block_until(lambda: f"\t{value}\n" in self.type(history), within_s=120)
+        self.stop("n1", signal.SIGKILL)
+        shutil.rmtree(volume)
+        copy.rename(volume)
+
+    def close(self) -> None:
+        self.stop_backup()
+        super().close()
+
+
+def transfer(kv: Client) -> None:
+    with kv.begin() as txn:
+        txn.put("account/ann", "100")
+        txn.put("account/bob", "1900")
+
+
+def shop(kv: Client) -> None:
+    kv.delete("session/cem")
+    kv.put_many({"profile/ann": "moved", "profile/dan": "moved"})
+    kv.put("session/bob", "valid", ttl=3600)
+
+
+def test_both_ways_restore_the_lost_writes_of_a_cluster_with_users(tmp_path: Path) -> None:
+    with closing(ServiceOperator("operate/disasters.md", tmp_path)) as operator:
+        operator.serve_securely("n1", "10.0.0.1:7001", "certs", partitions=4)
+        operator.add_admin("n1", "10.0.0.1:7001", "certs")
+        operator.type(
+            "export KVSTORE_ENDPOINTS=10.0.0.1:7001 KVSTORE_TLS_CA=certs/ca.pem"
+            " KVSTORE_TOKEN_FILE=ada.token TMPDIR=$PWD"
+        )
+        operator.type(
+            'for user in bank shop backup; do echo "user add $user"; echo "user grant $user root";'
+            " done | kvstore shell && kvstore user token backup > backup.token"
+        )
+        with operator.client("ada") as kv:
+            kv.put_many({f"account/{name}": "1000" for name in ("ann", "bob", "cem")})
+        operator.type("systemctl start kvstore-backup ada")
+
+        operator.lose(transfer, "account/bob")
+        operator.follow(ONE_MOMENT)
+        with operator.client("bank") as kv:
+            assert [value for _key, value in kv.scan()] == [b"100", b"1900", b"1000"]
+            kv.put_many({"profile/ann": "new", "profile/dan": "new", "session/cem": "valid"})
+
+        operator.lose(shop, "session/bob")
+        operator.follow(MERGE)
+        with operator.client("shop") as kv:
+            assert dict(kv.scan(start="profile/")) == {
+                b"profile/ann": b"moved",
+                b"profile/dan": b"blocked",
+                b"session/bob": b"valid",
+            }

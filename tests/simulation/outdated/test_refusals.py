@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from kvstore import Stale, Unavailable
 from kvstore.client.admin.health import node_state
 from kvstore.node.outdated.files import read_outdated
+from tests.docs.console import ROOT
 from tests.simulation.careless.site import a_site, edit
 from tests.simulation.outdated.volumes import (
     get,
@@ -73,6 +76,21 @@ def test_the_status_names_an_old_machine_that_waits_for_leaders():
         assert is_outdated(old)
         assert "n1: node n2 runs on an outdated copy of its data" in status_text(site)
         assert n1.running
+
+
+def test_a_copy_logs_the_line_that_the_manual_shows():
+    with a_site(partitions=1) as site:
+        start_with_old_value(site)
+        n2 = site.machines[1]
+        volume = snapshot(n2)
+        put(site, "new")
+        roll_back(n2, volume)
+        n2.start()
+        site.until(lambda: is_outdated(n2))
+        logged = next(line for line in site.log if line["log_level"] == "critical")
+    page = (ROOT / "docs/operate/operating.md").read_text()
+    reason = re.search(f'level=critical event="{logged["event"]}" reason="(.*)"', page)[1]
+    assert re.fullmatch(re.escape(reason).replace("…", ".*"), logged["reason"])
 
 
 def test_a_rolled_back_volume_is_rebuilt():
