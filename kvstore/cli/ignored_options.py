@@ -1,19 +1,18 @@
 """Reports the options that a user has typed, but that have no effect on the command.
 
-Such a report is no warning, so KVSTORE_STRICT does not refuse it: scripts pass the same options to
-all their commands. A command refuses an option itself if ignoring it would give a wrong result.
+Scripts pass the same options to all their commands, and cron mails whatever they print. So such a
+report appears only at a terminal, and KVSTORE_STRICT does not turn it into an error. A command
+refuses an option itself if ignoring it would give a wrong result.
 """
 
 from __future__ import annotations
 
-import json
 import sys
 from argparse import Namespace
 from collections.abc import Iterable
 from typing import Final
 
 from kvstore.console.printing import print_message
-from kvstore.security.redaction import redacted
 
 CERTIFICATE_OPTIONS: Final = ("--tls-cert", "--tls-key")
 CONNECTION_OPTIONS: Final = ("--endpoints", "--tls-ca", *CERTIFICATE_OPTIONS, "--token-file")
@@ -45,20 +44,11 @@ _WITHOUT_TABLE: Final = (
 )
 
 
-def print_ignored(what: str, reason: str, *, as_json: bool) -> None:
-    """Says that `what` is ignored. `as_json` keeps the log of a service with --log-json valid."""
-    message = f"ignoring {what}: {reason}"
-    if as_json:
-        sys.stderr.write(json.dumps({"level": "warning", "event": redacted(message)}) + "\n")
-    else:
-        print_message(message)
-
-
 def report_ignored(args: Namespace, options: Iterable[str], reason: str) -> None:
-    """Says that those of `options` that the user has typed are ignored, and why."""
+    """Says at a terminal that those of `options` that the user has typed are ignored, and why."""
     typed = [each for each in options if each in args.typed_options]
-    if typed:
-        print_ignored(", ".join(typed), reason, as_json="--log-json" in args.typed_options)
+    if typed and sys.stderr.isatty():
+        print_message(f"ignoring {', '.join(typed)}: {reason}")
 
 
 def report_ignored_output(args: Namespace, reason: str) -> None:
@@ -69,7 +59,11 @@ def report_ignored_output(args: Namespace, reason: str) -> None:
 
 def report_ignored_shared_options(command: str, args: Namespace) -> None:
     """Reports the typed options that all commands take, but that `command` never uses."""
-    report_ignored(args, *_IGNORED.get(command.partition(" ")[0], ((), "")))
+    options, reason = _IGNORED.get(command.partition(" ")[0], ((), ""))
+    if command.startswith("local ") and command != "local up" and args.data_dir is None:
+        # The command checks that the endpoints are those of the default local cluster.
+        options = tuple(each for each in options if each != "--endpoints")
+    report_ignored(args, options, reason)
     if command in _WITHOUT_RESULT:
         report_ignored_output(args, "this command has no result to format")
     elif command in _WITHOUT_TABLE and args.typed_options.get("--output") == "table":

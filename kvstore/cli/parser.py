@@ -18,7 +18,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
-from kvstore.cli.ignored_options import print_ignored
 from kvstore.console.mistakes import warn
 from kvstore.console.printing import print_message
 from kvstore.errors import ConfigurationError
@@ -46,7 +45,6 @@ _OPTIONS_OF_OTHER_TOOLS: Final = {
 _RANGE_OPTIONS: Final = ("prefix", "all", "start", "end")
 _SINGLE_NARGS: Final = (None, "?")
 """The values of `nargs` for arguments of at most one word."""
-_ACCUMULATING_ACTIONS: Final = (argparse._AppendAction, argparse._AppendConstAction)
 _ONLY_ONCE: Final = ("--if-revision", "--if-value", "--lost", "--missing-in", "--revoke")
 
 
@@ -156,7 +154,7 @@ class Parser(argparse.ArgumentParser):
         if names >= {"--all", "--prefix"}:
             self.error("--all excludes --prefix")
         options.sort(key=_Option.may_replace_others)
-        self._report_replaced(options)
+        self._refuse_second_values(options)
         for action, name, text in options:
             value = action.const if action.nargs == "?" else []
             if text is not None:
@@ -191,19 +189,17 @@ class Parser(argparse.ArgumentParser):
         """Raises ConfigurationError, where argparse would exit."""
         raise ConfigurationError(f"{message} (see {self.prog} --help)")
 
-    def _report_replaced(self, options: Sequence[_Option]) -> None:
-        """Reports each option that a later one replaces. Refuses it if it selects or guards data,
-        because the command would silently leave some of them out."""
+    def _refuse_second_values(self, options: Sequence[_Option]) -> None:
+        """Refuses a second value for an option that selects or guards data, because the command
+        would silently leave some of the data out. For other options, the last value wins."""
         last = {each.action.dest: each for each in options}
-        logs_json = any(each.name == "--log-json" and each.value != "false" for each in options)
         for each in options:
-            later = last[each.action.dest]
-            is_same = (each.action, each.value) == (later.action, later.value)
-            if is_same or isinstance(each.action, _ACCUMULATING_ACTIONS):
-                continue
-            if each.name in _ONLY_ONCE or (each.name == "--prefix" and self.has_option("--all")):
+            is_single = each.name in _ONLY_ONCE or (
+                each.name == "--prefix" and self.has_option("--all")
+            )
+            is_replaced = each.value != last[each.action.dest].value
+            if is_single and is_replaced and not isinstance(each.action, argparse._AppendAction):
                 self.error(f"{each.name} is given twice, but takes only one value")
-            print_ignored(str(each), f"{later} replaces it", as_json=logs_json)
 
     def _takes_rest(self) -> bool:
         return any(each.nargs == argparse.REMAINDER for each in self._actions)
@@ -330,9 +326,6 @@ class _Option(NamedTuple):
         """Returns False for an empty shared option, such as --endpoints from an unset variable,
         which would select the default cluster."""
         return self.value != "" or not self.action.dest.startswith("shared_")
-
-    def __str__(self) -> str:
-        return self.name if self.value is None else f"{self.name} {self.value}"
 
 
 class _HelpFormatter(argparse.HelpFormatter):

@@ -162,7 +162,8 @@ class AsyncAdmin(ClientBase[V]):
 
         "drain" moves all of the node's partitions to other nodes, and "undrain" cancels that.
         "remove" removes a node that holds nothing, and "remove-dead" a node that will not come
-        back. "pause" stops moves that only improve balance, until "resume".
+        back. If the cluster has no such node, "remove" changes nothing and returns True, whereas
+        "remove-dead" fails. "pause" stops moves that only improve balance, until "resume".
 
         The call returns once the cluster has accepted the change. Partitions move afterwards, and
         `status().shape` shows the progress. The call returns False while other nodes are still

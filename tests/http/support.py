@@ -182,5 +182,5 @@ def run_gateway(endpoints: str, *flags: str, port: int | None = None) -> Iterato
         finally:
             process.kill()
             lines = log.read_text().splitlines()
-            usual = ("level=info", "level=warning", "kvstore: ignoring --")
+            usual = ("level=info", "level=warning")
             assert all(any(each in line for each in usual) for line in lines), "\n".join(lines[:60])

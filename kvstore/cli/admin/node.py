@@ -159,9 +159,10 @@ def add_remove(parser: Parser) -> None:
       kvstore node remove n4
       kvstore node remove n4 --dead
 
-    The exit code is 5 if the cluster has no such node, even if an earlier command has removed it.
+    The command can be repeated: if the cluster has no such node, it says so and exits with 0. With
+    --dead, the exit code is then 5, because after a typo the dead node would keep its vote.
 
-    JSON: {"node"}.
+    JSON: {"node", "changed"}.
     """
     _add_node(parser)
     text = "The node will not come back. Other nodes take over its partitions first."
@@ -172,17 +173,22 @@ def add_remove(parser: Parser) -> None:
 def _remove(options: Options, args: Namespace) -> None:
     name = args.node
 
-    async def remove(client: AsyncClient) -> None:
+    async def remove(client: AsyncClient) -> list[str]:
+        """Returns the nodes that the cluster had before."""
+        before = await client.cluster_map()
         while not await client.reshape("remove-dead" if args.dead else "remove", name):
             await _wait_until_drained(client, name)
+        return [each.node_id for each in before.nodes]
 
-    _run_interruptible(
+    members = _run_interruptible(
         options,
         remove,
         f"other nodes are still taking over the partitions of {name}; repeat the command"
         f" afterwards",
     )
-    _report(options, f"{name} is removed", node=name)
+    is_changed = args.dead or name in members
+    absent = f"nothing was changed: the cluster has no node {name}, only {', '.join(members)}"
+    _report(options, f"{name} is removed" if is_changed else absent, node=name, changed=is_changed)
 
 
 def _add_node(parser: Parser) -> None:

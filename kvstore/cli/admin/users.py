@@ -112,14 +112,15 @@ def add_token(parser: Parser) -> None:
       f=$(mktemp -p .) && kvstore user token alice --revoke-others > "$f" && mv "$f" alice.token
       kvstore user token alice --revoke 0123456789abcdef
 
-    With --revoke, the exit code is 5 if there is nothing to revoke. If the outcome is unknown, the
-    exit code is 4, and the token is printed anyway: keep both tokens until you know which works.
+    --revoke all can be repeated, whereas --revoke ID exits with 5 if the user has no such token.
+    If the outcome of a new token is unknown, the exit code is 4, and the token is printed anyway:
+    keep both tokens until you know which works.
     If the token cannot be written, the exit code is 2, and the user's tokens stay as they were.
 
     You can revoke your own token. If no admin can log in any more, unset KVSTORE_TOKEN and
     KVSTORE_TOKEN_FILE, and create a token with a node's certificate as --tls-cert and --tls-key.
 
-    JSON: {"user", "token"}.
+    JSON: {"user", "token"}, or with --revoke {"user", "changed"}.
     """
     add_name(parser, "user", "Which user.")
     parser.switch("--revoke-others", "Revoke all earlier tokens of the user.")
@@ -228,10 +229,10 @@ def _revoke_token(options: Options, user: str, given: str) -> None:
     from kvstore.security.access import parse_token_id  # noqa: PLC0415 - not for --help
 
     token_id = "" if given == "all" else parse_token_id(given)
-    message = f"{f'token {token_id}' if token_id else 'all tokens'} of {user} revoked"
-    apply_access_change(
-        options, lambda users: users.revoke_token(user, token_id), message, user=user
-    )
+    had_tokens = options.run(lambda client: users_of(client).revoke_token(user, token_id))
+    revoked = f"{f'token {token_id}' if token_id else 'all tokens'} of {user} revoked"
+    message = revoked if had_tokens else f"nothing was changed: {user} has no tokens"
+    _confirm(options, message, user=user, changed=had_tokens)
 
 
 def add_grant(parser: Parser) -> None:
@@ -307,6 +308,10 @@ def apply_access_change(
 ) -> None:
     """Runs `work`, which changes users or roles. Then prints `message`, or `record` as JSON."""
     options.run(lambda client: work(users_of(client)))
+    _confirm(options, message, **record)
+
+
+def _confirm(options: Options, message: str, **record: object) -> None:
     with reporting_applied_write():
         if options.output is Output.JSON:
             write_json(record)

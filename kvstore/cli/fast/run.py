@@ -75,10 +75,9 @@ def run_fast_path(argv: Sequence[str]) -> int:
     if command == "get":
         return _get(seeds, keys, in_json=in_json)
     if command == "exists":
-        code = _exists(seeds, keys, in_json=in_json, is_quiet="quiet" in options)
-        if has_format and "quiet" in options:
-            print_message("ignoring --output: --quiet prints nothing")
-        return code
+        if has_format and "quiet" in options and sys.stderr.isatty():
+            raise NeedsFullClient("the full CLI reports ignored options")
+        return _exists(seeds, keys, in_json=in_json, is_quiet="quiet" in options)
     change = _build_write(PUT if command == "put" else DELETE, options)
     if command == "put":
         value = options.get("value") or arguments[1]

@@ -212,14 +212,18 @@ class UserManager:
             raise doubt from problem
         return token
 
-    async def revoke_token(self, user: str, token_id: str = "") -> None:
-        """Revokes one token, given as its id or in full, or all of the user's tokens by default."""
+    async def revoke_token(self, user: str, token_id: str = "") -> bool:
+        """Revokes one token, given as its id or in full, or all of the user's tokens by default.
+
+        Returns whether the user had any token.
+        """
         token_id = token_id and parse_token_id(token_id)
         message = pb.UserToken(user=user, token_id=token_id)
         before = await self._change(pb.ChangeAccessRequest(revoke_token=message))
         held = _user_in(before, user).token_ids
-        if self._is_strict and not (token_id in held if token_id else held):
-            raise InvalidArgument(f"nothing was revoked: {user} has no token {token_id}".rstrip())
+        if self._is_strict and token_id and token_id not in held:
+            raise InvalidArgument(f"nothing was revoked: {user} has no token {token_id}")
+        return bool(held)
 
     async def set_role(self, role: Role) -> None:
         """Creates a role, or replaces its permissions."""

@@ -71,8 +71,21 @@ def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Co
     revoked = at_cluster("user", "token", "cli-bob", "--revoke", token)
     assert revoked.err == f"kvstore: token {token_id} of cli-bob revoked\n"
     assert token_id.encode() not in at_cluster("user", "list").out
-    assert at_cluster("user", "token", "cli-bob", "--revoke", "all").code == 5
     assert at_cluster("user", "remove", "cli-bob").code == 0
+
+
+def test_revoking_all_tokens_can_be_repeated_and_says_what_it_has_changed(
+    at_cluster: Command,
+) -> None:
+    revoke = "user", "token", "cli-eve", "--revoke", "all"
+    assert at_cluster(*revoke).code == 5  # the name may be misspelt
+    at_cluster("user", "add", "cli-eve")
+    at_cluster("user", "token", "cli-eve")
+    first, second = at_cluster(*revoke), at_cluster(*revoke)
+    assert (first.code, error_line(first)) == (0, "all tokens of cli-eve revoked")
+    assert (second.code, error_line(second)) == (0, "nothing was changed: cli-eve has no tokens")
+    assert at_cluster(*revoke, "--output=json").out == b'{"user": "cli-eve", "changed": false}\n'
+    assert at_cluster("user", "remove", "cli-eve").code == 0
 
 
 def test_an_empty_token_file_or_a_token_given_as_a_file_name_is_explained(

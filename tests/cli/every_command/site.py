@@ -98,14 +98,18 @@ class Site:
         until: Callable[[str], bool] = lambda _text: False,
         typed: str = "count",
         output: TextIO | None = None,
+        is_at_terminal: bool = False,
     ) -> Result:
-        """Runs a command until it ends, or its text satisfies `until`. `typed` is its input."""
+        """Runs a command until it ends, or its text satisfies `until`. `typed` is its input.
+        `is_at_terminal` applies to standard error."""
         screen = _Screen(until)
         stream = io.TextIOWrapper(screen, "utf-8", write_through=True)
+        errors = io.TextIOWrapper(screen, "utf-8", write_through=True)
+        errors.isatty = lambda: is_at_terminal
         with (
             pytest.MonkeyPatch.context() as patch,
             redirect_stdout(output or stream),
-            redirect_stderr(stream),
+            redirect_stderr(errors),
         ):
             patch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(typed.encode())))
             try:

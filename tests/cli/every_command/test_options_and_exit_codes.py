@@ -17,6 +17,7 @@ from kvstore import AsyncClient, LocalCluster
 from kvstore.cli.commands import COMMANDS, is_group, parser_of
 from kvstore.cli.keys import transaction
 from kvstore.cli.parser import Parser
+from kvstore.cli.proof import verify
 from kvstore.client.admin.access import UserManager
 from kvstore.console import printing
 from kvstore.errors import ConfigurationError, OutcomeUnknown, PermissionDenied
@@ -103,7 +104,9 @@ def ending_at_timeout() -> Iterator[None]:
 def is_noticed(site: Site, name: str, words: list[str], typed: str = "count") -> bool:
     """Returns whether the command uses or refuses the option `name`, or reports ignoring it."""
     report = re.compile(f"ignoring [^:]*{name}")
-    result = site.run(words, until=lambda text: bool(report.search(text)), typed=typed)
+    result = site.run(
+        words, until=lambda text: bool(report.search(text)), typed=typed, is_at_terminal=True
+    )
     return result.code in (None, 2) or (result.code == 5 and UNUSABLE in result.text)
 
 
@@ -149,7 +152,7 @@ def test_every_option_is_used_or_reported(site: Site, scenario: Scenario) -> Non
     assert ignored == []
 
 
-@pytest.mark.parametrize(("output", "mark"), [("json", r'(?m)^\{"'), ("table", "─")])
+@pytest.mark.parametrize(("output", "mark"), [("json", r'(?m)(^|\[2K)\{"'), ("table", "─")])
 @for_each(scenarios.ALL)
 def test_every_command_prints_the_format_or_says_that_it_cannot(
     site: Site, scenario: Scenario, output: str, mark: str
@@ -159,7 +162,7 @@ def test_every_command_prints_the_format_or_says_that_it_cannot(
     enough = re.compile(f"{mark}|ignoring --output")
     with site.prepared_for(scenario):
         words = ["--output", output, *site.words(scenario.line)]
-        result = site.run(words, until=lambda text: bool(enough.search(text)))
+        result = site.run(words, until=lambda text: bool(enough.search(text)), is_at_terminal=True)
     assert result.code is None, result.text
 
 
@@ -167,8 +170,9 @@ def test_every_command_prints_the_format_or_says_that_it_cannot(
     "line", ["get k", "put k v", "delete k", "increment k", "append k v", "touch k --ttl 1"]
 )
 def test_every_option_within_a_transaction_changes_the_operation_or_is_reported(
-    line: str, capsys: pytest.CaptureFixture[str]
+    line: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     assert len(transaction._OPERATIONS) == 6
     plain = transaction._parse_operation("then", line)
     for _action, option in options_of(line.split(maxsplit=1)[0]):
@@ -186,7 +190,7 @@ def test_a_node_does_not_start_without_the_tls_files_before_its_name(site: Site,
 def test_a_node_reports_the_other_options_before_its_name(site: Site) -> None:
     assert (
         "ignoring --endpoints, --timeout: "
-        in site.run(["--endpoints", "a:1", "--timeout", "5", "serve"]).text
+        in site.run(["--endpoints", "a:1", "--timeout", "5", "serve"], is_at_terminal=True).text
     )
 
 
@@ -210,7 +214,10 @@ def as_default_cluster(site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.usefixtures("as_default_cluster")
 def test_a_local_command_refuses_other_endpoints_unless_its_folder_is_named(site: Site) -> None:
-    assert site.run(site.words("local down --delete-data --endpoints {standby}")).code == 2
+    refused = site.run(
+        site.words("local down --delete-data --endpoints {standby}"), is_at_terminal=True
+    )
+    assert (refused.code, "ignoring" in refused.text) == (2, False)
     assert site.run(site.words("local status --data-dir {folder} --endpoints {standby}")).code == 0
     port = site.fill("{n1}").partition(":")[2]
     for host in ("127.0.0.1", "localhost", "0.0.0.0"):
@@ -265,17 +272,38 @@ def test_a_second_value_is_refused_if_the_first_selects_or_guards_data(
 @pytest.mark.parametrize(
     ("line", "report"),
     [
-        ("--timeout 1 count --timeout 30", "--timeout 1: --timeout 30 replaces it"),
-        ("import rows.csv --dry-run --quotes --no-quotes", "--quotes: --no-quotes replaces it"),
+        ("--timeout 1ms verify history.jsonl", "--timeout: to limit the check"),
+        ("--endpoints {n1} local status --data-dir {folder}", "--endpoints: a local cluster"),
         ("exists k --quiet --output json", "--output: --quiet prints nothing"),
-        ("certs create for-users --users ada --hosts a", "--hosts: only"),
+        ("certs create for-{new} --users ada --hosts a", "--hosts: only"),
         ("txn --then 'get k' --else 'get k'", "--else: without --if"),
     ],
 )
-def test_a_harmless_option_without_effect_is_reported(site: Site, line: str, report: str) -> None:
+def test_a_harmless_option_without_effect_is_reported_only_at_a_terminal(
+    site: Site, line: str, report: str
+) -> None:
     site.run(["put", "k", "1"])
-    result = site.run(site.words(line))
-    assert (result.code, f"ignoring {report}" in result.text) == (0, True), result.text
+    for is_at_terminal in (True, False):
+        site.choose_new_name()
+        result = site.run(site.words(line), is_at_terminal=is_at_terminal)
+        assert (result.code, f"ignoring {report}" in result.text) == (0, is_at_terminal), (
+            result.text
+        )
+
+
+def test_the_last_value_of_a_repeated_option_wins_without_a_report(site: Site) -> None:
+    words = site.words("--output json count --prefix none/ --output simple")
+    assert site.run(words, is_at_terminal=True) == (0, "0\n")
+
+
+def test_only_the_timeout_after_its_name_limits_verify(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limits, judge = [], verify._judge
+    monkeypatch.setattr(verify, "_judge", lambda *given: limits.append(given[1]) or judge(*given))
+    site.run(site.words("--timeout 0.2 verify history.jsonl"))
+    site.run(site.words("--timeout 0.2 verify history.jsonl --timeout 30"))
+    assert limits == [verify.JUDGE_S_MAX, 30]
 
 
 def test_a_command_of_the_shell_may_name_other_endpoints(site: Site) -> None:
@@ -304,7 +332,9 @@ def test_the_exit_code_says_what_was_applied_if_the_output_is_lost(
     site: Site, scenario: Scenario, full: TextIO
 ) -> None:
     with site.prepared_for(scenario):
-        result = site.run(["--output", "json", *site.words(scenario.line)], output=full)
+        result = site.run(
+            ["--output", "json", *site.words(scenario.line)], output=full, is_at_terminal=True
+        )
         has_result = "ignoring --output" not in result.text
         assert result.code == (scenario.code or (8 if has_result else 0)), result.text
         assert ("kvstore: done, but" in result.text) == (result.code == 8)

@@ -31,8 +31,7 @@ def test_exists_prints_a_result_for_each_key(
     kvstore: Command, line: str, code: int, printed: bytes
 ) -> None:
     finished = kvstore("exists", *line.split())
-    report = "kvstore: ignoring --output: --quiet prints nothing\n" if "table" in line else ""
-    assert (finished.code, finished.out, finished.err) == (code, printed, report)
+    assert (finished.code, finished.out, finished.err) == (code, printed, "")
 
 
 def test_delete_accepts_several_keys_and_counts_each_once(kvstore: Command) -> None:

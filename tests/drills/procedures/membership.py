@@ -85,11 +85,11 @@ def remove(fleet: Fleet, slip: Slip) -> None:
     machine.stop()
     del fleet.members[name]
     if slip is Slip.MISSPELT:
-        fleet.require_refusal(f"node remove {name}x", "there is no node")
+        assert fleet.run(f"node remove {name}x").out.startswith("nothing was changed")
     assert fleet.run(f"node remove {name}").out == f"{name} is removed\n"
     assert name not in fleet.status().shape.nodes
     if slip is Slip.REPEATED:
-        fleet.require_refusal(f"node remove {name}", "there is no node")
+        assert fleet.run(f"node remove {name}").out.startswith("nothing was changed")
     if slip is Slip.OLD_MACHINE:
         machine.start()
         machine.wait_for_log("joins as a new node")

@@ -101,12 +101,17 @@ def test_an_initial_node_that_never_started_is_replaced_at_another_address():
         assert n3.host.meta.map.node("n3").address == "elsewhere:7001"
 
 
-@pytest.mark.parametrize("change", ["remove", "remove-dead"])
-def test_the_removal_of_a_misspelt_name_is_refused(change):
+def test_the_removal_of_a_misspelt_name_is_refused():
     with a_site(partitions=1) as site:
         start(site)
         with pytest.raises(InvalidArgument, match="there is no node n33 in this cluster"):
-            site.admin.run(site.admin.kv.reshape(change, "n33"))
+            site.admin.run(site.admin.kv.reshape("remove-dead", "n33"))
+
+
+def test_a_plain_removal_succeeds_if_the_cluster_lacks_the_node():
+    with a_site(partitions=1) as site:
+        start(site)
+        assert site.admin.run(site.admin.kv.reshape("remove", "n33"))
 
 
 def test_machines_with_rejoin_create_no_cluster_after_all_disks_are_lost():
