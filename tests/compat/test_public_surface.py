@@ -12,6 +12,12 @@ from tests.compat.released import Release, for_each_release
 from tools.generate_api_docs import TARGET
 from tools.public_surface import DOCUMENTED_PATHS, breaks, surface
 
+INTENDED = {
+    # The Job blocked upgrades that 0.13.0 had allowed, such as under a quota or a policy on labels.
+    "chart defaults jobs checkSettings: True became False",
+}
+"""The changes of defaults that the changelog announces."""
+
 
 @pytest.fixture(scope="module")
 def today() -> dict[str, Any]:
@@ -23,7 +29,7 @@ def today() -> dict[str, Any]:
 def test_the_public_api_of_each_release_is_still_supported(
     release: Release, today: dict[str, Any]
 ) -> None:
-    assert list(breaks(release.read("surface"), today)) == []
+    assert [each for each in breaks(release.read("surface"), today) if each not in INTENDED] == []
 
 
 def test_each_import_path_in_the_api_reference_is_recorded() -> None:

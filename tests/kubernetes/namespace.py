@@ -128,6 +128,11 @@ class Namespace:
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
         self.apply("PersistentVolumeClaim", name, spec=spec)
 
+    def limit_memory(self) -> None:
+        """Adds a quota, which makes the namespace refuse each pod without a memory limit."""
+        self.apply("ResourceQuota", "memory", spec={"hard": {"limits.memory": "8Gi"}})
+        self.kubectl("wait", "--for=jsonpath={.status.hard}", "resourcequota/memory", WAIT)
+
     def uninstall(self) -> None:
         _run([*self._helm, "uninstall", "kvstore"])
         until(lambda: not self.pods(), "the pods are gone")
@@ -180,7 +185,7 @@ class Namespace:
             "command": ["python", "-c", program, json.dumps(plan)],
             "env": [{"name": name, "value": value} for name, value in environment.items()],
             # Without a request, a busy machine would starve the client beyond its timeouts.
-            "resources": {"requests": {"cpu": "250m"}},
+            "resources": {"requests": {"cpu": "250m"}, "limits": {"memory": "512Mi"}},
             "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
             "securityContext": {
                 "runAsNonRoot": True,

@@ -12,7 +12,7 @@ import pytest
 
 from kvstore.cluster.levels import LEVEL
 from tests.deploy.chart.rendering import CHART, ROOT
-from tests.kubernetes.namespace import image_values, required, temporary_namespace, until
+from tests.kubernetes.namespace import WAIT, image_values, required, temporary_namespace, until
 from tests.kubernetes.writer import Plan
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
@@ -21,7 +21,7 @@ VALUES = {
     "partitions": 4,
     "settings": {"log_json": True, "memory_bytes": "512MiB"},
     "podLabels": {"team": "shop"},
-    "redis": {"enabled": True, "replicaCount": 1},
+    "redis": {"enabled": True, "replicaCount": 1, "resources": {"limits": {"memory": "512Mi"}}},
     "backup": {"enabled": True, "claimName": "backups"},
 }
 
@@ -35,12 +35,13 @@ def released_chart(tmp_path: Path) -> Path:
     return tmp_path / "chart"
 
 
-def test_an_upgrade_under_load_loses_no_write_and_reaches_the_level(released_chart: Path) -> None:
+def test_an_upgrade_and_a_rollback_under_a_memory_quota_lose_no_write(released_chart: Path) -> None:
     with temporary_namespace("RELEASED_IMAGE") as release:
 
         def level() -> int:
             return json.loads(release.kvstore("status", "--output=json"))["level"]
 
+        release.limit_memory()
         release.start_writes(Plan(awaits_installation=True))
         release.helm("install", released_chart, **VALUES)
         release.wait_for_rollout()
@@ -54,6 +55,31 @@ def test_an_upgrade_under_load_loses_no_write_and_reaches_the_level(released_cha
         until(lambda: level() == LEVEL, "the feature level is this release's")
         assert release.redis("STRLEN city") == [":6"]
         release.check_writes()
+
+        release.helm("upgrade", replicaCount=4)
+        release.wait_for_rollout()
+        until(lambda: "kvstore-3 " in release.kvstore("nodes"), "kvstore-3 has joined")
+        release.roll_back(replicaCount=3)
+        assert "kvstore-3 " not in release.kvstore("nodes")
+        release.shell(f"helm rollback kvstore 1 --no-hooks --wait {WAIT}")
+        release.check_writes()
+
+
+def test_repeating_a_scale_down_that_has_timed_out_removes_the_node() -> None:
+    with temporary_namespace() as release:
+        release.helm("install", partitions=2, replicaCount=4)
+        until(lambda: "kvstore-3 " in release.kvstore("nodes"), "kvstore-3 has joined")
+        # This gateway cannot start without its Secret, so Helm gives up after the drain.
+        values = {"partitions": 2, "redis": {"enabled": True, "tlsSecretName": "missing"}}
+        (release.folder / "my.yaml").write_text(
+            json.dumps(values | image_values(required("IMAGE")))
+        )
+        upgrade = "helm upgrade kvstore deploy/helm/kvstore --values my.yaml"
+        with pytest.raises(RuntimeError, match="kvstore-redis"):
+            release.shell(f"{upgrade} --wait --timeout 1m")
+        assert "kvstore-3 " in release.kvstore("nodes")
+        release.shell(upgrade)
+        assert "kvstore-3 " not in release.kvstore("nodes")
 
 
 def test_a_dependency_with_an_alias_keeps_its_pods_and_volumes(

@@ -5,6 +5,7 @@ the gateways. All have the default timeout. Outcomes are `acknowledged KEY` and 
 """
 
 import json
+import logging
 import socket
 import sys
 import time
@@ -80,6 +81,9 @@ def write_keys(plan: Plan, endpoints: str, ca: str, host_of: Callable[[str], str
 
 def main() -> None:
     """Takes a plan as JSON, and prints the outcomes."""
+    logging.disable(
+        logging.WARNING
+    )  # a pod's log would mix the client's warnings with the outcomes
     plan = Plan(*json.loads(sys.argv[1]))
     has_begun = not plan.awaits_installation
     for outcome in write_keys(plan, "kvstore:7001", "/tls/ca.crt", "kvstore-{}".format):

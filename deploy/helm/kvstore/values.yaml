@@ -61,6 +61,7 @@ podLabels: {}
 nodeSelector: {}
 tolerations: []
 affinity: {}
+# For the nodes and the Jobs.
 priorityClassName: ""
 # An existing account for all pods, such as one that may write to S3. Empty: the namespace's default.
 serviceAccountName: ""
@@ -211,11 +212,13 @@ mirror:
 
 # For the pods that check settings, drain nodes, create users, and make or restore backups.
 jobs:
-  # Tries the nodes' new image, settings and certificate before an upgrade stops a pod. Turn it off
+  # Tries the nodes' new image, settings and certificate before an upgrade stops a pod. Leave it off
   # if that takes a Secret or a service account that the same upgrade creates, or files that only
   # the nodes' pods get.
-  checkSettings: true
+  checkSettings: false
+  # The nodes' labels are not inherited, because a label can add a sidecar that never ends.
   podLabels: {}
   podAnnotations: {}
+  # The memory limit defaults to that of the nodes, but to no less than this request.
   resources:
     requests: {cpu: 50m, memory: 128Mi}

@@ -154,21 +154,38 @@ class LocalRelease:
             case ["create", "job", name, "--from", "cronjob/kvstore-backup"]:
                 (cron_job,) = (each for each in self._objects if each["kind"] == "CronJob")
                 self._start_job({"metadata": {"name": name}, **cron_job["spec"]["jobTemplate"]})
+            case ["wait", "pod", "--for", "delete", *_]:
+                pass  # an upgrade has already waited for the processes that it stops
             case ["wait", job, "--for", *_] if job in self._jobs:
                 self._jobs[job].wait()
             case ["wait", pod, "--for", "condition=Ready", *_]:
                 await_ready(self._pod(pod.removeprefix("pod/")))
+            case ["get", job, "-o", "jsonpath={.status.conditions[0].type}"]:
+                return "FailureTarget" if self._jobs[job].wait() else "SuccessCriteriaMet"
             case ["logs", job]:
                 return self._jobs[job].log()
-            case ["delete", "pvc", *claims, "--wait=false"]:
-                self.workloads.doomed_claims.update(claims)
-            case ["delete", "pod", *pods]:
-                self.workloads.replace(*pods)
-            case ["delete", job]:
-                self._jobs.pop(job).kill()
+            case ["delete", *what]:
+                self._delete(what)
             case _:
                 raise AssertionError(f"not supported: kubectl {words}")
         return None
+
+    def _delete(self, words: list[str]) -> None:
+        match words:
+            case ["pvc", *claims, "--wait=false"]:
+                self.workloads.doomed_claims.update(claims)
+            case ["pvc", "-l", selector] if selector.endswith("component=node"):
+                for claim in self.folder.glob("claims/data-kvstore-*"):
+                    shutil.rmtree(claim)
+            case ["statefulset", "kvstore"]:
+                self._objects = [each for each in self._objects if each["kind"] != "StatefulSet"]
+                self.workloads.apply(self._objects)
+            case ["pod", *pods]:
+                self.workloads.replace(*pods)
+            case [job]:
+                self._jobs.pop(job).kill()
+            case _:
+                raise AssertionError(f"not supported: kubectl delete {words}")
 
     def _start_job(self, job: dict) -> None:
         self._jobs[f"job/{job['metadata']['name']}"] = self.workloads.start_job(job)

@@ -88,6 +88,17 @@ class Operator:
         self.release.stop_writes()
         return outcomes
 
+    def await_write_through(self, gateway: str) -> None:
+        """Runs a program until a write through the gateway succeeds. Earlier ones may fail."""
+
+        def has_written() -> bool:
+            acknowledged = (line for line in self.release.writes() if line.startswith("ack"))
+            return any(f"/{gateway}" in line for line in acknowledged)
+
+        self.release.start_writes(Plan(name="trial", gateways=(gateway,)))
+        block_until(has_written, "the gateway has followed the new cluster", within_s=300)
+        self.release.stop_writes()
+
     def stop_writing(self) -> None:
         if self._is_writing:
             self.check_writes()

@@ -1,4 +1,4 @@
-"""Two stories of a release, by the manual's steps. They run locally, and in a real Kubernetes."""
+"""Stories of a release, by the manual's steps. They run locally, and in a real Kubernetes."""
 
 from __future__ import annotations
 
@@ -28,6 +28,9 @@ USERS = {
     "auth.users": {"shop": ["app"], "root": ["root"]},
 }
 TOKEN_SECRETS = ("backup.tokenSecretName", "continuousBackup.tokenSecretName")
+
+LOSE_ALL_VOLUMES = """kubectl delete pvc data-kvstore-{0,1,2} --wait=false
+    kubectl delete pod kvstore-{0,1,2}"""
 
 
 def get_tls_and_users_while_serving(operator: Operator) -> None:
@@ -83,9 +86,8 @@ def lose_all_volumes_and_restore(operator: Operator) -> None:
     refuse_callers_without_a_token(operator)
     operator.await_backup()
 
-    operator.shell("""kubectl delete pvc data-kvstore-{0,1,2} --wait=false
-        kubectl delete pod kvstore-{0,1,2}""")
-    stop_services, restore = commands_under(CHART_README, "Restoring")
+    operator.shell(LOSE_ALL_VOLUMES)
+    stop_services, _empty_again, restore = commands_under(CHART_README, "Restoring")
     assert "while `restoring` is true" in operator.shell(stop_services)
     with pytest.raises(CommandFailed, match="token"):
         operator.lost_keys(token)
@@ -96,3 +98,28 @@ def lose_all_volumes_and_restore(operator: Operator) -> None:
     operator.write(gateways=GATEWAYS, is_encrypted=True, token=token)
     operator.await_backup()
     operator.back_up_now()
+
+
+def restore_after_a_program_has_written_to_the_empty_cluster(operator: Operator) -> None:
+    """Without logins, nothing keeps a program from the cluster that the empty pods create."""
+    operator.release.create_claim("backups")
+    archive = {"continuousBackup.enabled": True, "continuousBackup.claimName": "backups"}
+    operator.install({"partitions": 4, "http.enabled": True, **archive})
+    operator.write(gateways=("http",))
+    operator.stop_writing()
+    operator.await_backup()
+
+    operator.shell(LOSE_ALL_VOLUMES)
+    operator.await_write_through("http")
+    stop_services, empty_again, restore = commands_under(CHART_README, "Restoring")
+    restore = restore.replace(" --set restore.tokenSecretName=root-token", "")
+    operator.shell(stop_services)
+    with pytest.raises(CommandFailed, match=r"not empty(?s:.*)the restore has failed"):
+        operator.shell(f"set +e +o pipefail\n{restore}")  # as in a user's shell
+    assert "; read back, contents " in operator.shell(stop_services + empty_again + restore)
+    assert not operator.lost_keys()
+    assert "trial" not in operator.kvstore("scan")
+
+    operator.upgrade({"continuousBackup.directory": "second"})
+    operator.write(gateways=("http",))
+    operator.await_backup()

@@ -207,7 +207,7 @@ def test_all_pods_are_restricted_and_only_nodes_and_admins_get_the_key(
         assert template["spec"]["serviceAccountName"] == "shop"
         assert container["securityContext"]["readOnlyRootFilesystem"]
     with_key = {name for name, each in templates.items() if '"key": "tls.key"' in json.dumps(each)}
-    admins = {"Job/kvstore-users", *ROLLBACK_HOOKS}
+    admins = {"Job/kvstore-users-HASH", *ROLLBACK_HOOKS}
     assert with_key == {"StatefulSet/kvstore", *admins}
 
 
@@ -380,12 +380,20 @@ def test_values_of_0_3_0_work_without_the_newer_defaults(default: Manifests) -> 
 
 
 def test_prefixes_reach_the_command_unchanged(everything: Manifests) -> None:
-    (container,) = pod_templates(everything)["Job/kvstore-users"]["spec"]["containers"]
+    (container,) = pod_templates(everything)["Job/kvstore-users-HASH"]["spec"]["containers"]
     assert [shlex.split(line)[1:] for line in container["command"][-1].splitlines()] == [
         ["role", "set", "app", "--read=it's $HOME", "--read=", "--write=-x", "--admin"],
         ["user", "add", "shop"],
         ["user", "grant", "shop", "app"],
     ]
+
+
+def test_a_job_gets_another_name_when_it_changes_because_kubectl_cannot_update_it() -> None:
+    def jobs(**users: list[str]) -> set[str]:
+        found = render({"auth": {"users": users}}).values()
+        return {each["metadata"]["name"] for each in found if each["kind"] == "Job"}
+
+    assert jobs(shop=[]).isdisjoint(jobs(shop=[], billing=[]))
 
 
 def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:

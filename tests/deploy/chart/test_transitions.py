@@ -28,6 +28,10 @@ def test_a_release_that_has_lost_all_volumes_comes_back_from_its_backup(operator
     stories.lose_all_volumes_and_restore(operator)
 
 
+def test_a_release_without_logins_is_restored_after_a_write_to_the_empty_cluster(operator):
+    stories.restore_after_a_program_has_written_to_the_empty_cluster(operator)
+
+
 def test_nodes_and_copies_come_and_go_by_the_commands_of_the_notes(operator):
     operator.install({"redis.enabled": True})
     operator.write(gateways=("redis",))
@@ -52,7 +56,7 @@ def test_nodes_and_copies_come_and_go_by_the_commands_of_the_notes(operator):
 
 
 def test_a_release_keeps_its_data_through_settings_a_lost_volume_and_a_new_installation(operator):
-    operator.install()
+    operator.install({"jobs.checkSettings": True})
     operator.write()
     before = nodes_of(operator)
     with pytest.raises(CommandFailed, match=r"kvstore-check has failed(?s:.*)log-level"):

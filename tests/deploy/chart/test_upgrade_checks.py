@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import subprocess
 from functools import cache
 
 import pytest
@@ -19,6 +21,7 @@ ARCHIVE = {"enabled": True, "claimName": "backups"}
 MIRROR = {"enabled": True, "source": {"endpoints": "source:7001"}}
 ONE, TWO = ({"replicaCount": count, "founders": count} for count in (1, 2))
 FIVE = {"replicaCount": 5}
+CHECKED = {"jobs": {"checkSettings": True}}
 LARGER = {"persistence": {"size": "11Gi"}}
 
 
@@ -37,7 +40,8 @@ def last_of(tmp_path_factory):
 
 
 def names(jobs):
-    return [job["metadata"]["name"] for job in jobs]
+    """Returns the names of Jobs without the hash of the values."""
+    return [re.sub("-[0-9a-f]{6}$", "", job["metadata"]["name"]) for job in jobs]
 
 
 @pytest.mark.parametrize(
@@ -105,17 +109,53 @@ def test_the_notes_call_a_release_open_only_if_that_is_certain(last_of):
     assert claim not in last_of(TLS).notes  # its volumes may be those of a release with logins
 
 
+def test_new_settings_and_images_need_no_job_by_default(last_of):
+    revision = last_of({}, {"settings": {"log_json": True}, "image": {"tag": "next"}})
+    assert revision.hooks_for("pre-upgrade") + revision.hooks_for("post-upgrade") == []
+
+
 def test_new_settings_and_images_are_tried_before_a_pod_stops(last_of):
     for values in ({"settings": {"log_json": True}}, {"image": {"tag": "next"}}):
-        assert names(last_of({}, values).hooks_for("pre-upgrade")) == ["kvstore-check"]
-    assert last_of({}, FIVE).hooks_for("pre-upgrade") == []
+        assert names(last_of({}, CHECKED | values).hooks_for("pre-upgrade")) == ["kvstore-check"]
+    assert last_of({}, CHECKED | FIVE).hooks_for("pre-upgrade") == []
 
 
 def test_users_are_created_before_a_node_requires_logins(last_of):
-    assert names(last_of(TLS, LOGINS).hooks_for("pre-upgrade")) == [
-        "kvstore-check",
-        "kvstore-users",
-    ]
+    hooks = last_of(TLS, CHECKED | LOGINS).hooks_for("pre-upgrade")
+    assert names(hooks) == ["kvstore-check", "kvstore-users"]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "jobs", "limits"),
+    [
+        ({}, {}, {"memory": "1Gi"}),
+        ({"limits": {"memory": 2_000_000_000}}, {}, {"memory": 2_000_000_000}),
+        ({}, {"requests": {"memory": "1.5Gi"}}, {"memory": "1.5Gi"}),
+        ({}, {"limits": {"memory": "256Mi"}}, {"memory": "256Mi"}),
+        ({}, {"requests": None, "limits": {"cpu": 1}}, {"cpu": 1, "memory": "1Gi"}),
+        ({"limits": None}, {}, None),
+    ],
+)
+def test_every_job_gets_the_memory_limit_and_the_priority_of_the_nodes(
+    last_of, nodes, jobs, limits
+):
+    values = TLS | {
+        "resources": nodes,
+        "priorityClassName": "high",
+        "affinity": {"podAntiAffinity": {}},
+        "image": {"tag": "next"},
+        "jobs": {"checkSettings": True, "resources": jobs},
+        "auth": USERS,
+        "backup": ARCHIVE,
+        "restore": {"claimName": "backups", "args": ["file"]},
+    }
+    revision = last_of(TLS | FIVE, values)
+    found = [each for each in revision.hooks + revision.objects if each["kind"].endswith("Job")]
+    assert len(found) == 8
+    for job in found:
+        pod = job["spec"].get("jobTemplate", job)["spec"]["template"]["spec"]
+        assert pod["containers"][0]["resources"].get("limits") == limits
+        assert (pod["priorityClassName"], pod.get("affinity")) == ("high", None)
 
 
 def test_each_installation_and_upgrade_creates_the_users(last_of):
@@ -127,6 +167,24 @@ def test_scaling_down_drains_before_the_pods_stop_and_removes_afterwards(last_of
     revision = last_of(FIVE, {})
     assert names(revision.hooks_for("pre-upgrade")) == ["kvstore-drain"]
     assert names(revision.hooks_for("post-upgrade")) == ["kvstore-remove"]
+
+
+def test_a_scale_down_that_has_timed_out_is_finished_by_the_next_upgrade(last_of):
+    def hooks(*history):
+        revision = last_of(FIVE, {}, *history)
+        return names(revision.hooks_for("pre-upgrade") + revision.hooks_for("post-upgrade"))
+
+    corrected = {"image": {"tag": "next"}}
+    assert hooks({}) == hooks({}, {}) == hooks(corrected) == ["kvstore-remove"]
+    assert hooks(corrected, {}) == []
+
+
+def test_a_scale_down_fails_if_the_cluster_cannot_be_asked_to_remove_the_nodes(last_of, tmp_path):
+    (tmp_path / "kvstore").write_text("#!/bin/sh\nexit 3\n")
+    (tmp_path / "kvstore").chmod(0o755)
+    (job,) = last_of(FIVE, {}).hooks_for("post-upgrade")
+    _shell, *words = job["spec"]["template"]["spec"]["containers"][0]["command"]
+    assert subprocess.run(["/bin/sh", *words], env={"PATH": tmp_path}, check=False).returncode == 3
 
 
 def test_nothing_but_the_nodes_runs_while_a_release_is_restored(last_of):

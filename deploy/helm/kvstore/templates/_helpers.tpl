@@ -109,6 +109,37 @@ nodeSelector: {{- toYaml .Values.nodeSelector | nindent 2 }}
 tolerations: {{- toYaml .Values.tolerations | nindent 2 }}
 {{- end }}
 
+{{/* What the pods of all Jobs share. They take the nodes' priority, but not their affinity. */}}
+{{- define "kvstore.jobPod" -}}
+{{ include "kvstore.pod" . }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ . | quote }}
+{{- end }}
+restartPolicy: Never
+{{- end }}
+
+{{/*
+The resources of a Job. A quota on memory limits admits only pods that have one, so the limit
+defaults to that of the nodes, or to the Job's own request if that is higher.
+*/}}
+{{- define "kvstore.jobResources" -}}
+{{- $resources := .Values.jobs.resources | default dict | deepCopy -}}
+{{- with ((.Values.resources).limits).memory -}}
+{{- $request := ($resources.requests).memory | default 0 -}}
+{{- $isHigher := gt (include "kvstore.bytes" $request | int64) (include "kvstore.bytes" . | int64) -}}
+{{- $_ := set $resources "limits" (merge ($resources.limits | default dict) (dict "memory" (ternary $request . $isHigher))) -}}
+{{- end -}}
+{{- toYaml $resources -}}
+{{- end }}
+
+{{/*
+Differs whenever the chart or its values do. It ends the names of hooks, because `helm template |
+kubectl apply` creates them too, and cannot change a Job.
+*/}}
+{{- define "kvstore.valuesHash" -}}
+{{- list .Chart.Version .Values | toJson | sha256sum | trunc 6 -}}
+{{- end }}
+
 {{/* What all containers share. */}}
 {{- define "kvstore.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (include "kvstore.text" (.Values.image.tag | default .Chart.AppVersion)) | quote }}
@@ -183,8 +214,7 @@ spec:
   template:
     metadata: {{- include "kvstore.podMetadata" (list .root .name .root.Values.jobs) | nindent 6 }}
     spec:
-      {{- include "kvstore.pod" .root | nindent 6 }}
-      restartPolicy: Never
+      {{- include "kvstore.jobPod" .root | nindent 6 }}
       containers:
         - name: {{ .name }}
           {{- include "kvstore.container" .root | nindent 10 }}
@@ -201,7 +231,7 @@ spec:
           envFrom:
             - secretRef: {name: {{ . | quote }}}
           {{- end }}
-          resources: {{- toYaml .root.Values.jobs.resources | nindent 12 }}
+          resources: {{- include "kvstore.jobResources" .root | nindent 12 }}
           {{- if .claimName }}
           workingDir: /backups
           {{- end }}
@@ -219,8 +249,8 @@ spec:
 
 {{/* A size in Kubernetes' notation, as a number of bytes. */}}
 {{- define "kvstore.bytes" -}}
-{{- $unit := regexFind "[kKMGTPE]i?$" . -}}
-{{- $bytes := trimSuffix $unit . | float64 -}}
+{{- $unit := toString . | regexFind "[kKMGTPE]i?$" -}}
+{{- $bytes := toString . | trimSuffix $unit | float64 -}}
 {{- range until (get (dict "K" 1 "M" 2 "G" 3 "T" 4 "P" 5 "E" 6) (trunc 1 $unit | upper) | int) -}}
 {{- $bytes = mulf $bytes (ternary 1024 1000 (hasSuffix "i" $unit)) -}}
 {{- end -}}

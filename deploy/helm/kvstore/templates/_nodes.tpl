@@ -68,6 +68,8 @@ env:
 {{/*
 What an upgrade changes in the nodes, as YAML: their settings `before` and `after`, and `pods`, the
 number of pods before. Nodes that have required logins keep doing so unless they get `auth: off`.
+`scalesDown` says that the upgrade is a scale-down or repeats one, and `followsScaleDown` that the
+previous upgrade was one.
 */}}
 {{- define "kvstore.change" -}}
 {{- $running := include "kvstore.running" . | fromYaml -}}
@@ -86,5 +88,8 @@ number of pods before. Nodes that have required logins keep doing so unless they
 {{- $_ := set $before "auth" ($before.auth | default (dig "metadata" "annotations" "kvstore/auth" "" .)) -}}
 {{- $_ := set $after "auth" ($after.auth | default $before.auth) -}}
 {{- end -}}
-{{- dict "before" $before "after" $after "pods" (dig "spec" "replicas" 0 $running) | toYaml -}}
+{{- $pods := dig "spec" "replicas" 0 $running | int -}}
+{{- $mark := dig "metadata" "annotations" "kvstore/scale-down" "" $running -}}
+{{- $scalesDown := or (lt (int .Values.replicaCount) $pods) (eq $mark (include "kvstore.valuesHash" .)) -}}
+{{- dict "before" $before "after" $after "pods" $pods "scalesDown" $scalesDown "followsScaleDown" (ne $mark "") | toYaml -}}
 {{- end }}

@@ -19,8 +19,7 @@ spec:
       template:
         metadata: {{- include "kvstore.podMetadata" (list . "backup" .Values.jobs) | nindent 10 }}
         spec:
-          {{- include "kvstore.pod" . | nindent 10 }}
-          restartPolicy: Never
+          {{- include "kvstore.jobPod" . | nindent 10 }}
           containers:
             - name: backup
               {{- include "kvstore.container" . | nindent 14 }}
@@ -42,7 +41,7 @@ spec:
                 - name: KVSTORE_TOKEN
                   valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token}}
                 {{- end }}
-              resources: {{- toYaml .Values.jobs.resources | nindent 16 }}
+              resources: {{- include "kvstore.jobResources" . | nindent 16 }}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
                 {{- include "kvstore.volumeMounts" . | nindent 16 }}

@@ -1,10 +1,9 @@
 {{- /*
-Before an upgrade replaces the nodes, this hook tries their new image, settings and certificate.
-If the hook fails, no pod stops. Images before 0.14.0 lack --check, and only have to start.
+With jobs.checkSettings, this hook tries the nodes' new image, settings and certificate before an
+upgrade. If the hook fails, no pod stops. Images before 0.14.0 lack --check, and only have to start.
 */ -}}
 {{- $change := include "kvstore.change" . | fromYaml -}}
-{{- $isWanted := ne (toString .Values.jobs.checkSettings) "false" -}}
-{{- if and $isWanted $change.pods (not (deepEqual $change.before $change.after)) -}}
+{{- if and .Values.jobs.checkSettings $change.pods (not (deepEqual $change.before $change.after)) -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -20,8 +19,7 @@ spec:
   template:
     metadata: {{- include "kvstore.podMetadata" (list . "check" .Values.jobs) | nindent 6 }}
     spec:
-      {{- include "kvstore.pod" . | nindent 6 }}
-      restartPolicy: Never
+      {{- include "kvstore.jobPod" . | nindent 6 }}
       containers:
         - name: check
           {{- include "kvstore.container" . | nindent 10 }}
@@ -33,7 +31,7 @@ spec:
               if grep -qw -- --check "${TMPDIR:-/tmp}/help"; then exec kvstore "$@" --check; fi
             - sh
           {{- include "kvstore.nodeCommand" . | replace "$(POD_NAME)" (printf "%s-0" (include "kvstore.name" .)) | nindent 10 }}
-          resources: {{- toYaml .Values.jobs.resources | nindent 12 }}
+          resources: {{- include "kvstore.jobResources" . | nindent 12 }}
           volumeMounts: {{- include "kvstore.volumeMounts" . | nindent 12 }}
       volumes: {{- include "kvstore.volumes" (list . "node") | nindent 8 }}
 {{- end }}

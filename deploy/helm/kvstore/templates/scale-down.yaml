@@ -5,16 +5,22 @@ A pod cannot drain itself: it cannot tell a restart from a scale-down, and its g
 cut a long drain short.
 */ -}}
 
-{{- /* Only a scale-down needs the cluster: a rollback may be what repairs it. */ -}}
+{{- /*
+Takes a dict: root, and isRequired. Unless the cluster is required, or a leaving pod exists, the
+script succeeds while the cluster is down, because a rollback may be what repairs it.
+*/ -}}
 {{- define "kvstore.leavingMembers" -}}
-{{- $name := include "kvstore.name" . -}}
+{{- $name := include "kvstore.name" .root -}}
+{{- $count := int .root.Values.replicaCount -}}
 if ! members=$(kvstore nodes --timeout 10); then
-  getent hosts {{ $name }}-{{ int .Values.replicaCount }}.{{ include "kvstore.domain" . }} || exit 0
+  {{- if not .isRequired }}
+  getent hosts {{ $name }}-{{ $count }}.{{ include "kvstore.domain" .root }} || exit 0
+  {{- end }}
   members=$(kvstore nodes)
 fi
 leaving=
 for number in $(echo "$members" | sed -n 's/^{{ $name }}-\([0-9][0-9]*\) .*/\1/p'); do
-  if [ "$number" -ge {{ int .Values.replicaCount }} ]; then leaving="$leaving {{ $name }}-$number"; fi
+  if [ "$number" -ge {{ $count }} ]; then leaving="$leaving {{ $name }}-$number"; fi
 done
 {{- end }}
 
@@ -30,21 +36,23 @@ for node in $leaving; do kvstore node drain "$node" --wait; done
 for node in $leaving; do kvstore node remove "$node"; done
 {{- end }}
 
-{{- $drain := dict "root" . "name" "drain" "script" (include "kvstore.drainScript" .) -}}
-{{- $remove := dict "root" . "name" "remove" "script" (include "kvstore.removeScript" .) -}}
-{{- $running := include "kvstore.running" . | fromYaml -}}
-{{- if lt (int .Values.replicaCount) (int (dig "spec" "replicas" 0 $running)) }}
+{{- $drain := dict "root" . "name" "drain" "script" (include "kvstore.drainScript" (dict "root" .)) -}}
+{{- $remove := dict "root" . "name" "remove" "script" (include "kvstore.removeScript" (dict "root" .)) -}}
+{{- $change := include "kvstore.change" . | fromYaml -}}
+{{- if lt (int .Values.replicaCount) (int $change.pods) }}
 {{ include "kvstore.adminJob" (merge (dict "hook" "pre-upgrade") $drain) }}
----
-{{ include "kvstore.adminJob" (merge (dict "hook" "post-upgrade") $remove) }}
 ---
 {{- end }}
 
-{{- /*
-A rollback runs the hooks that were stored with its target, so every revision has them. Their names
-follow the values, because `helm template | kubectl apply` creates them too, and cannot change a Job.
-*/}}
-{{- $suffix := printf "-%s" (list .Chart.Version .Values | toJson | sha256sum | trunc 6) }}
+{{- /* A scale-down may time out after its pods have stopped. The next upgrade then finishes it. */}}
+{{- if or $change.scalesDown $change.followsScaleDown }}
+{{- $script := include "kvstore.removeScript" (dict "root" . "isRequired" $change.scalesDown) }}
+{{ include "kvstore.adminJob" (merge (dict "hook" "post-upgrade" "script" $script) $remove) }}
+---
+{{- end }}
+
+{{- /* A rollback runs the hooks that were stored with its target, so every revision has them. */}}
+{{- $suffix := printf "-%s" (include "kvstore.valuesHash" .) }}
 {{ include "kvstore.adminJob" (merge (dict "hook" "pre-rollback" "suffix" $suffix) $drain) }}
 ---
 {{ include "kvstore.adminJob" (merge (dict "hook" "post-rollback" "suffix" $suffix) $remove) }}

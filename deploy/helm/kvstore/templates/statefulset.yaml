@@ -1,5 +1,6 @@
 {{- $name := include "kvstore.name" . -}}
 {{- $node := list . "node" -}}
+{{- $change := include "kvstore.change" . | fromYaml -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +9,10 @@ metadata:
   annotations:
     kvstore/founders: {{ .Values.founders | quote }}
     kvstore/copies: {{ min .Values.replicationFactor .Values.replicaCount | quote }}
-    kvstore/auth: {{ (include "kvstore.change" . | fromYaml).after.auth | quote }}
+    kvstore/auth: {{ $change.after.auth | quote }}
+    {{- if $change.scalesDown }}
+    kvstore/scale-down: {{ include "kvstore.valuesHash" . | quote }}
+    {{- end }}
 spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ $name }}-nodes

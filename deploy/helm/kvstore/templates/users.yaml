@@ -21,5 +21,6 @@ kvstore user grant {{ include "kvstore.shellWord" $name }} {{ include "kvstore.s
 {{- if and .Values.auth.enabled $change.pods (ne $change.before.auth "on") (ne $change.before.tls "off") }}
 {{- $hook = "pre-upgrade" }}
 {{- end }}
-{{ include "kvstore.adminJob" (dict "root" . "name" "users" "hook" $hook "script" (include "kvstore.usersScript" .)) }}
+{{- $suffix := printf "-%s" (include "kvstore.valuesHash" .) }}
+{{ include "kvstore.adminJob" (dict "root" . "name" "users" "suffix" $suffix "hook" $hook "script" (include "kvstore.usersScript" .)) }}
 {{- end }}
