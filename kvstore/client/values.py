@@ -58,11 +58,21 @@ class Codec(Generic[T]):
         Fields may be datetimes, UUIDs, decimals, and other types that pydantic knows. On Python
         3.11, import TypedDict from typing_extensions.
 
-        A value reads back as it was written, or its write raises InvalidArgument and names the
-        field. That refuses a subclass of the declared class, a member of a union that looks like
-        another, a value that a validator would change, and a masked `SecretStr`. As usual in
-        pydantic, excluded and private fields are not stored, and an optional float that is infinite
-        or NaN becomes None. `if_value` also holds for other bytes that decode to the same value.
+        A write raises InvalidArgument, and names the field, if storing the value would lose
+        something:
+
+        - Its class, as with a subclass of the declared class, or a member of a union that looks
+          like another. Give the classes of a union a `Literal` field.
+        - A field, a key, or a `SecretStr`, which pydantic masks.
+        - Its use: a validator would change it again at each read, or a str would read back as an
+          iterator. Declare a list instead of an `Iterable`.
+
+        Other conversions are allowed, such as those of your validators and serializers. Within
+        `Any`, a UUID or a datetime becomes a str, a tuple a list, and a model a dict. There, and in
+        an optional float, infinity and NaN become None. Excluded and private fields are not stored.
+
+        `if_value` compares encodings, after it has decoded the stored value and encoded it again.
+        So spaces, aliases and the order of a set do not matter, but the order of a dict does.
         """
         from kvstore.client.typed.typed_json import TypedJson  # noqa: PLC0415 - slow to import
 

@@ -1,7 +1,8 @@
 """Compares a value with what its stored bytes read back as.
 
 `==` would not do: a class may lack it, or leave fields out, and a model compares its private
-attributes, which are never stored. So this module compares classes and fields.
+attributes, which are never stored. So this module compares classes and fields. `Comparison` finds
+any difference, and `LossCheck` only those that are more than a conversion.
 """
 
 from __future__ import annotations
@@ -27,6 +28,16 @@ from kvstore.client.typed.shape import (
 
 _MISSING: Final = object()
 _SIMPLE: Final = frozenset({str, int, float, bool, bytes, type(None), Decimal, UUID, datetime})
+_DECLARE_THE_CLASS: Final = (
+    "declare its exact type, and give the classes of a union a `Literal` field"
+    " that tells them apart"
+)
+_WITHOUT_INIT: Final = (
+    "a field with init=False is stored only if it has a default and needs no conversion"
+)
+_SEQUENCES: Final = (list, tuple, deque)
+_REPR: Final = reprlib.Repr()
+_REPR.maxother = _REPR.maxstring = 150  # enough for a datetime with its time zone
 
 
 @dataclass(slots=True)
@@ -37,36 +48,30 @@ class Difference:
     read: object
     path: str = ""
     """The way from the whole value to this part, such as `.lines[2].price`."""
-    is_unstored: bool = False
-    """Whether the part is in a field that has `init=False` and no default."""
+    advice: str = ""
 
     def __str__(self) -> str:
         part = f"the field `{self.path.removeprefix('.')}`" if self.path else "the value"
         problem = f"{part} is {_shown(self.written)}, but would read back as {_shown(self.read)}"
-        if self.is_unstored:
-            return f"{problem}; a field with init=False is stored only if it has a default"
-        if type(self.written) is type(self.read):
-            return f"{problem}; a validator or a serializer must not change a stored value"
-        return (
-            f"{problem}; declare its exact type, and give the classes of a union a `Literal` field"
-            " that tells them apart"
-        )
+        return f"{problem}; {self.advice}" if self.advice else problem
 
 
 def _shown(value: object) -> str:
     if value is _MISSING:
         return "missing"
-    if field_names(value) is not None:
+    if field_names(value) is not None or isinstance(value, Iterator):
         return f"a {type(value).__name__}"
-    return f"{reprlib.repr(value)} ({type(value).__name__})"
+    return f"{_REPR.repr(value)} ({type(value).__name__})"
 
 
 class Comparison:
     """One comparison of a written value with the value that was read back."""
 
-    def __init__(self, shape: Shape) -> None:
+    def __init__(self, shape: Shape, *, may_iterate: bool = False) -> None:
+        """With `may_iterate`, iterators are used up. Otherwise they count as different."""
+        self._may_iterate = may_iterate
+        self._shape = shape
         self._excluded = shape.excluded
-        self._unstored = shape.unstored
         self._visited: set[tuple[int, int]] = set()
         """The pairs of objects without `==` that were compared. They may refer to each other."""
 
@@ -76,15 +81,18 @@ class Comparison:
             return None
         if type(written) in _SIMPLE and type(read) in _SIMPLE and written == read:
             return None
-        if _have_different_classes(written, read):
-            return Difference(written, read)
+        if type(written) is not type(read) and self._changes_class(written, read):
+            return Difference(written, read, advice=_DECLARE_THE_CLASS)
         names = field_names(written)
         if names is not None:
             return self._of_fields(written, read, names)
         return self._of_contents(written, read)
 
+    def _changes_class(self, written: object, read: object) -> bool:
+        return _has_fields(written) != _has_fields(read) or _are_rival_classes(written, read)
+
     def _of_contents(self, written: Any, read: Any) -> Difference | None:
-        for kind in (list, tuple, deque):
+        for kind in _SEQUENCES:
             if isinstance(written, kind) and isinstance(read, kind):
                 return self._of_sequences(written, read)
         if isinstance(written, Mapping) and isinstance(read, Mapping):
@@ -92,10 +100,15 @@ class Comparison:
         if isinstance(written, Set) and isinstance(read, Set):
             return self._of_sets(written, read)
         if isinstance(read, Iterator):  # pydantic reads an `Iterable` lazily
-            return None
+            return self._of_iterators(written, read)
         if type(written) is type(read) and _lacks_equality(type(written)):
             return self._of_plain_objects(written, read)
         return None if _are_equal(written, read) else Difference(written, read)
+
+    def _of_iterators(self, written: Any, read: Iterator[object]) -> Difference | None:
+        if not self._may_iterate:
+            return Difference(written, read)
+        return self.difference(list(written), list(read))
 
     def _of_fields(self, written: object, read: object, names: Sequence[str]) -> Difference | None:
         excluded = self._excluded.get(class_without_parameters(type(written)))
@@ -125,7 +138,6 @@ class Comparison:
         for name in names:
             found = self.difference(get_written(name, _MISSING), get_read(name, _MISSING))
             if found is not None:
-                found.is_unstored |= (type(written), name) in self._unstored
                 return _within(f".{name}", found)
         return None
 
@@ -173,6 +185,99 @@ class Comparison:
         return _MISSING
 
 
+class LossCheck(Comparison):
+    """A comparison that allows conversions, and finds only a lost class, field, key or item."""
+
+    def difference(self, written: Any, read: Any) -> Difference | None:
+        """Returns the first loss, or None if `read` has none."""
+        if read is _MISSING and written is not _MISSING:
+            return Difference(written, read)
+        if isinstance(read, Iterator):
+            return _loss_of_iterator(written, read)
+        if _has_fields(written) != _has_fields(read) and not self._changes_class(written, read):
+            return None  # such as a model in `Any`, which becomes a dict
+        return super().difference(written, read)
+
+    def _changes_class(self, written: object, read: object) -> bool:
+        """A class may become a dict or a string, unless a union has chosen its wrong member."""
+        if _are_rival_classes(written, read):
+            return True
+        members = self._shape.union_members
+        is_mistaken = isinstance(written, members) != isinstance(read, members)
+        return is_mistaken and not _are_equal(written, read)
+
+    def _of_contents(self, written: Any, read: Any) -> Difference | None:
+        if isinstance(written, _SEQUENCES) and isinstance(read, _SEQUENCES):
+            return self._of_sequences(written, read)
+        if isinstance(written, Mapping) and isinstance(read, Mapping):
+            return self._of_mappings(written, read)
+        if isinstance(written, Set) and isinstance(read, Set):
+            return self._of_sets(written, read)
+        return None
+
+    def _of_sequences(self, written: Collection[Any], read: Collection[Any]) -> Difference | None:
+        """A validator may drop items at either end. That is no loss if the others are intact."""
+        count, items, compare = min(len(written), len(read)), list(written), super()._of_sequences
+        found = compare(items[:count], list(read)[:count])
+        if 0 < count < len(items):
+            found = found or compare(items[-count:], read)
+        exact = Comparison(self._shape).difference
+        is_kept = (any(exact(item, each) is None for item in items) for each in read)
+        return found if found is None or len(read) == len(items) or not all(is_kept) else None
+
+    def _of_sets(self, written: Set[Any], read: Set[Any]) -> Difference | None:
+        """Members may be converted, and several may become one."""
+        converted = read - written or read
+        for member in written - read:
+            if all(self.difference(member, each) for each in converted):
+                return Difference(written, read, advice=_DECLARE_THE_CLASS)
+        return None
+
+    def _of_attributes(
+        self, written: object, read: object, names: Sequence[str]
+    ) -> Difference | None:
+        """A field that was not stored reads back as its default, which is no conversion."""
+        is_unknown = type(read) in self._shape.dataclasses_with_serializer
+        stored = () if is_unknown else getattr(read, "__pydantic_fields_set__", names)
+        for name in names:
+            lacks_init = (type(written), name) in self._shape.fields_without_init
+            if lacks_init or name not in stored:
+                found = Comparison(self._shape)._of_attributes(written, read, [name])
+                if found is not None:
+                    found.advice = (
+                        _WITHOUT_INIT if lacks_init else "a serializer must keep the field"
+                    )
+                    return found
+        return super()._of_attributes(written, read, names)
+
+    def _of_mappings(
+        self, written: Mapping[Any, Any], read: Mapping[Any, Any]
+    ) -> Difference | None:
+        """Keys may be converted, as 1 is to "1". Such keys keep their order."""
+        excluded = self._excluded.get(dict, ())
+        keys = {key: key for key in read}
+        converted = (key for key in read if key not in written)
+        for key, value in written.items():
+            if key not in keys and key in excluded:
+                continue
+            match = keys[key] if key in keys else next(converted, _MISSING)
+            found = self.difference(value, _MISSING if match is _MISSING else read[match])
+            if found := found or self.difference(key, match):
+                return _within(f"[{key!r}]", found)
+        return None
+
+
+def _loss_of_iterator(written: object, read: Iterator[object]) -> Difference | None:
+    """Pydantic reads an `Iterable` as an iterator, even if a union has a better member."""
+    advice = "declare a list instead of an `Iterable`"
+    if not isinstance(written, Iterator):
+        return Difference(written, read, advice=advice)
+    count = sum(1 for _ in read)
+    if getattr(written, "index", count) != count:  # pydantic's iterators count what they yield
+        return Difference(written, read, advice=f"its items were already taken: {advice}")
+    return None
+
+
 def _within(step: str, difference: Difference) -> Difference:
     difference.path = step + difference.path
     return difference
@@ -182,11 +287,13 @@ def _extra_fields(model: object) -> Mapping[str, object]:
     return getattr(model, "__pydantic_extra__", None) or {}
 
 
-def _have_different_classes(written: object, read: object) -> bool:
-    """Returns whether the classes differ where they are part of the value's meaning."""
-    if type(written) is type(read):
-        return False
-    if field_names(written) is not None or field_names(read) is not None:
+def _has_fields(value: object) -> bool:
+    return field_names(value) is not None
+
+
+def _are_rival_classes(written: object, read: object) -> bool:
+    """Returns whether the values have two different models, enums or named tuples as classes."""
+    if _has_fields(written) and _has_fields(read):
         return class_without_parameters(type(written)) is not class_without_parameters(type(read))
     if isinstance(written, Enum) and isinstance(read, Enum):
         return True
@@ -216,8 +323,6 @@ def _are_equal(written: Any, read: Any) -> bool:
         return _have_equal_elements(written, read)
     if isinstance(read, Enum):
         return bool(written == read.value)
-    if isinstance(written, datetime) and isinstance(read, datetime):
-        return _are_same_moment(written, read)
     if isinstance(written, float) and read is None:
         return not isfinite(written)  # a documented exception
     return bool(written != written and read != read)  # noqa: PLR0124 - both are NaN
@@ -228,10 +333,3 @@ def _have_equal_elements(written: Any, read: Any) -> bool:
         return True
     both_are_nan = (written != written) & (read != read)  # noqa: PLR0124
     return bool(((written == read) | both_are_nan).all(axis=None))
-
-
-def _are_same_moment(written: datetime, read: datetime) -> bool:
-    """`==` is false for a time in the hour that repeats when daylight saving time ends."""
-    if written.utcoffset() is None or read.utcoffset() is None:
-        return False
-    return not written - read

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import Field, dataclass, field, fields, is_dataclass
 from functools import lru_cache, partial
-from typing import Any
+from typing import Any, Final
 
 Schema = Mapping[str, Any]
 """A node of pydantic's core schema."""
+_CLASS_NODES: Final = ("model", "dataclass")
 
 
 @dataclass(slots=True)
@@ -18,8 +19,12 @@ class Shape:
     has_sets: bool = False
     has_fields_without_init: bool = False
     """Whether a field has `init=False` and a default. Pydantic writes it, but never reads it."""
-    unstored: set[tuple[type, str]] = field(default_factory=set)
-    """The fields with `init=False` and no default, which pydantic does not write either."""
+    fields_without_init: set[tuple[type, str]] = field(default_factory=set)
+    """All fields with `init=False`. Pydantic does not even write those without a default."""
+    dataclasses_with_serializer: set[type] = field(default_factory=set)
+    """Such a class may drop fields, and unlike a model does not tell which fields it has read."""
+    union_members: tuple[type, ...] = ()
+    """The classes that share a union with a plain type, such as a dict, and may read back so."""
     has_ambiguous_alias: bool = False
     """Whether the alias of a field is the name of another field of the same class."""
     pure_aliases: set[str] = field(default_factory=set)
@@ -32,8 +37,14 @@ class Shape:
 def shape_of(schema: Schema) -> Shape:
     """Returns the shape of the type that has the core schema `schema`."""
     shape = Shape()
-    for node, owner in _nodes(schema, dict):
+    nodes = list(_nodes(schema, dict))
+    definitions = {node["ref"]: node for node, _ in nodes if "ref" in node}
+    for node, owner in nodes:
         match node.get("type"):
+            case "dataclass" if "serialization" in node:
+                shape.dataclasses_with_serializer.add(node["cls"])
+            case "union":
+                shape.union_members += _classes_beside_plain_types(node, definitions)
             case "set" | "frozenset":
                 shape.has_sets = True
             case "typed-dict":
@@ -55,12 +66,31 @@ def _nodes(part: object, owner: type) -> Iterator[tuple[Schema, type]]:
         is_node = isinstance(part.get("type"), str)
         if is_node:
             yield part, owner
-        if is_node and part["type"] in ("model", "dataclass"):
+        if is_node and part["type"] in _CLASS_NODES:
             owner = part["cls"]
         for name, each in part.items():
             is_users_data = is_node and name in ("default", "metadata")
             if not is_users_data:
                 yield from _nodes(each, owner)
+
+
+def _classes_beside_plain_types(
+    union: Schema, definitions: Mapping[str, Schema]
+) -> tuple[type, ...]:
+    """Returns the classes within `union`, but not those in their fields. Returns none if the union
+    has only models and dataclasses, which can be mistaken only for each other."""
+    members = [each[0] if isinstance(each, tuple) else each for each in union["choices"]]
+    members = [definitions.get(each.get("schema_ref"), each) for each in members]
+    if all(each["type"] in _CLASS_NODES for each in members):
+        return ()
+    classes, unseen = [], dict(definitions)
+    while members:
+        for node, owner in _nodes(members.pop(), dict):
+            if owner is dict and node.get("schema_ref") in unseen:
+                members.append(unseen.pop(node["schema_ref"]))
+            elif owner is dict and node["type"] in (*_CLASS_NODES, "enum", "named-tuple"):
+                classes.append(class_without_parameters(node["cls"]))
+    return tuple(classes)
 
 
 def _add_fields(shape: Shape, owner: type, schemas: Mapping[str, Schema]) -> None:
@@ -84,10 +114,8 @@ def _always(_value: object) -> bool:
 def _add_fields_without_init(shape: Shape, owner: type, schemas: list[Schema]) -> None:
     stored = {each["name"] for each in schemas}
     for name in [each.name for each in fields(owner) if not each.init]:
-        if name in stored:
-            shape.has_fields_without_init = True
-        else:
-            shape.unstored.add((owner, name))
+        shape.has_fields_without_init |= name in stored
+        shape.fields_without_init.add((owner, name))
 
 
 def _aliases(alias: object) -> set[str]:

@@ -1,13 +1,14 @@
-"""Random values of random types read back as they were written, or are refused.
+"""Random values of random types keep their classes and fields in storage, or are refused.
 
 Release 0.13.0 is the reference for what must not be refused, and for what is already stored.
 """
 
 from collections import Counter
 from contextlib import suppress
+from dataclasses import is_dataclass
 
 import pytest
-from pydantic import TypeAdapter
+from pydantic import BaseModel, TypeAdapter
 
 from kvstore import Codec, InvalidArgument
 from tests.client.typed.drawn_types import TypeDrawer
@@ -30,6 +31,20 @@ def check_refusal(message, value, released):
         assert "the field `" in message or type(released[1]) is not type(value)
 
 
+def skeleton(value):
+    """Returns the classes and fields in `value`, without the leaves, which may be converted."""
+    if isinstance(value, BaseModel) or is_dataclass(value):
+        fields = getattr(value, "__dataclass_fields__", None) or type(value).model_fields
+        return [(type(value), {name: skeleton(getattr(value, name)) for name in fields})]
+    parts = value.values() if isinstance(value, dict) else value
+    is_container = isinstance(value, dict | list | tuple)
+    return (
+        sorted((each for part in parts for each in skeleton(part)), key=repr)
+        if is_container
+        else []
+    )
+
+
 def judge(codec, adapter, value):
     """Asserts what must hold for `value`, and returns what has become of it."""
     released = stored_by_0_13_0(adapter, value)
@@ -43,7 +58,12 @@ def judge(codec, adapter, value):
     except InvalidArgument as refusal:
         check_refusal(str(refusal), value, released)
         return "refused"
-    assert codec.decoded("key", data) == value
+    read = codec.decoded("key", data)
+    if read != value:
+        assert not was_correct
+        assert skeleton(read) == skeleton(value)
+        assert codec.decoded("key", codec.encoded("value", read)) == read
+        return "converted"
     return "stored as before" if was_correct else "stored whole"
 
 
@@ -55,4 +75,4 @@ def test_a_value_reads_back_as_it_was_written_or_is_refused(first_seed):
         drawn = TypeDrawer(seed).draw()
         codec, adapter = Codec.of(drawn.kind), TypeAdapter(drawn.kind)
         outcomes.update(judge(codec, adapter, drawn.value()) for _ in range(VALUES))
-    assert outcomes.keys() == {"refused", "stored as before", "stored whole"}
+    assert outcomes.keys() == {"refused", "converted", "stored as before", "stored whole"}

@@ -1,10 +1,11 @@
-"""`Codec.of` stores a value whole where it can, and otherwise names the field that would change."""
+"""`Codec.of` allows conversions, but refuses a loss and names the field."""
 
 import json
 import re
 from collections import OrderedDict
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from enum import Enum, IntEnum
 from math import inf, nan
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
@@ -26,6 +27,7 @@ from pydantic import (
     RootModel,
     computed_field,
     model_serializer,
+    model_validator,
 )
 from typing_extensions import TypedDict
 
@@ -74,7 +76,7 @@ class Tip(Money):
 
 
 Euros = Annotated[Money, PlainValidator(Money), PlainSerializer(lambda each: int(each.cents))]
-Tips = Annotated[Tip, PlainValidator(Tip), PlainSerializer(lambda each: int(each.cents))]
+Taxed = Annotated[Tip, PlainValidator(Tip), PlainSerializer(lambda each: 2 * each.cents)]
 Vector = Annotated[Any, PlainValidator(np.array), PlainSerializer(lambda each: [*each.round()])]
 Table = Annotated[Any, PlainValidator(pd.DataFrame), PlainSerializer(lambda df: df.to_dict("list"))]
 Frame = Annotated[Any, PlainValidator(pl.DataFrame), PlainSerializer(pl.DataFrame.to_dicts)]
@@ -167,6 +169,59 @@ class Invoice:
         self.gross = 2 * self.net
 
 
+@dataclass
+class Brief:
+    dropped: int = 0
+
+    @model_serializer
+    def nothing(self):
+        return {}
+
+
+@dataclass(frozen=True)
+class Left:
+    steps: int
+
+
+@dataclass(frozen=True)
+class Right:
+    steps: int
+
+
+class Part(TypedDict):
+    text: str
+
+
+class Message(TypedDict):
+    content: str | Iterable[Part]
+
+
+class Job(BaseModel, use_enum_values=True):
+    color: Color = Color.RED
+
+
+class Basket(BaseModel):
+    prices: list[int]
+    total: int = 0
+
+    @model_validator(mode="after")
+    def add_up(self):
+        self.total = sum(self.prices)
+        return self
+
+
+Cents = Annotated[int, AfterValidator(lambda euros: 100 * euros)]
+Later = Annotated[datetime, AfterValidator(lambda at: at + timedelta(hours=1))]
+Days = Annotated[datetime, PlainSerializer(lambda at: at.date().isoformat())]
+Lower = Annotated[str, AfterValidator(str.lower)]
+Recent = Annotated[list[Left | Right | int], AfterValidator(lambda items: items[-2:])]
+Salted = Annotated[
+    str,
+    PlainSerializer(lambda text: f"{uuid4()}:{text}"),
+    AfterValidator(lambda text: text.rpartition(":")[2]),
+]
+
+
 def discounted(invoice):
     invoice.gross -= 1
     return invoice
@@ -182,25 +237,63 @@ def read_back(kind, value):
     [
         (list[Deposit | Withdrawal], [Deposit(5), Withdrawal(3)], "`[1]` is a Withdrawal, but"),
         (Deposit, CardDeposit(5, "1234"), "the value is a CardDeposit, but"),
-        (Box[WithoutEq], Box(content=WithoutEq("Ada")), "`content.name` is 'Ada' (str), but"),
-        (set[WithoutEq], {WithoutEq("Ada")}, "the value is"),
-        (dict[str, Any], {"at": datetime(2027, 1, 2)}, "`['at']` is datetime"),
-        (dict[int | str, int], {1: 2}, "`[1]` is 2 (int), but would read back as missing"),
-        (list[float], [2**53 + 1], "`[0]` is 9007199254740993"),
+        (dict[int, Deposit | Withdrawal], {1: Withdrawal(3)}, "`[1]` is a Withdrawal, but"),
+        (dict[str, int] | Withdrawal, Withdrawal(3), "is a Withdrawal, but would read back as {"),
+        (list[dict] | list[Withdrawal], [Withdrawal(3)], "`[0]` is a Withdrawal, but"),
+        (set[Left | Right], {Left(1), Right(1)}, "the value is {"),
+        (Box[Sequence[Left | Right]], Box(content=(Right(1),)), "`content[0]` is a Right, but"),
+        (tuple[Any, Left | Right], (uuid4(), Right(1)), "`[1]` is a Right, but"),
+        (Recent, [Left(1), Left(2), Right(3)], "is a Right, but"),
+        (dict[Any, int], {1: 2, "1": 3}, "`[1]` is 2 (int), but would read back as missing"),
+        (Message, {"content": "hello"}, "declare a list instead of an `Iterable`"),
+        (Box[Iterable[Message]], Box(content=iter([{"content": "hi"}])), "not be stored again"),
+        (list[Cents], [5], "after the first read, the field `[0]` is 500 (int), but"),
+        (list[Later], [datetime(2027, 1, 2, tzinfo=UTC)], "2, 2, 0, tzinfo"),
+        (Brief, Brief(dropped=1), "`dropped` is 1"),
         (list[str | Color], [Color.RED], "would read back as 'red'"),
         (list[Low | High], [High.ONE], "(High), but"),
-        (list[Euros], [Money(1.5)], "`[0].cents` is 1.5"),
-        (list[Tips], [Tip(1.5)], "`[0].cents` is 1.5"),
-        (Measurement, Measurement(values=[1.5, nan]), "`values` is array"),
+        (list[Taxed], [Tip(1)], "`[0].cents` is 2"),
         (Account, Account(last=Withdrawal(3)), "`last` is a Withdrawal, but"),
-        (Open, Open(pair=(1, 2)), "`['pair']` is (1, 2)"),
         (Invoice, discounted(Invoice(5)), "stored only if it has a default"),
         (Forgetful, Forgetful(dropped=1), "`dropped` is 1"),
     ],
 )
-def test_a_value_that_would_read_back_differently_is_refused(kind, value, message):
+def test_a_value_that_would_lose_something_is_refused(kind, value, message):
     with pytest.raises(InvalidArgument, match=re.escape(message)):
         Codec.of(kind).encoded("value", value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "read"),
+    [
+        (dict[str, Any], {"id": UUID(int=7)}, {"id": str(UUID(int=7))}),
+        (dict[str, Any], {"at": datetime(2027, 1, 2)}, {"at": "2027-01-02T00:00:00"}),
+        (Any, {1: (2, {3}), "b": b"x", "c": Color.RED}, {"1": [2, [3]], "b": "x", "c": "red"}),
+        (Any, [inf, nan], [None, None]),
+        (tuple[Left | Right, Any], (Left(1), Right(2)), (Left(1), {"steps": 2})),
+        (Open, Open(pair=(1, 2)), Open(pair=[1, 2])),
+        (Box[Sequence[str]], Box(content=()), Box[Sequence[str]](content=[])),
+        (Days, datetime(2027, 1, 2, 3), datetime(2027, 1, 2)),
+        (Job, Job(), Job(color="red")),
+        (Basket, Basket.model_construct(prices=[1, 2]), Basket(prices=[1, 2])),
+        (dict[Lower, int], {"A": 1, "b": 2}, {"a": 1, "b": 2}),
+        (set[Lower], {"Tea", "tea"}, {"tea"}),
+        (Recent, [1, Left(1), 2], [Left(1), 2]),
+        (list[float], [2**53 + 1], [2.0**53]),
+        (tuple[Salted, Any], ("1234", ()), ("1234", [])),
+    ],
+)
+def test_a_conversion_is_allowed_and_its_result_is_stored_unchanged(kind, value, read):
+    assert read_back(kind, value) == read
+    assert read_back(kind, read) == read
+
+
+def test_an_iterator_is_stored_unless_items_were_taken_from_it():
+    kind = Box[Iterable[int]]
+    read = read_back(kind, read_back(kind, kind(content=[1, 2])))
+    assert list(read.content) == [1, 2]
+    with pytest.raises(InvalidArgument, match="already taken"):
+        read_back(kind, read)
 
 
 REPEATED_HOUR = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
@@ -211,7 +304,10 @@ REPEATED_HOUR = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Be
     [
         (WithoutEq, WithoutEq("ada"), {"name": "ada"}),
         (set[WithoutEq], {WithoutEq("b"), WithoutEq("a")}, [{"name": "a"}, {"name": "b"}]),
+        (set[WithoutEq], {WithoutEq("Ada")}, [{"name": "Ada"}]),
         (list[Euros], [Money(5)], [5]),
+        (list[Euros], [Money(1.5)], [1]),
+        (Vector, np.array([1.25]), [1.0]),
         (list[float], [1], [1.0]),
         (list[Annotated[Color, PlainSerializer(str)]], ["red"], ["red"]),
         (list[datetime], [REPEATED_HOUR], ["2026-10-25T02:30:00+01:00"]),
