@@ -67,8 +67,8 @@ class ProbeUser:
 class Revocation:
     """A way to revoke a permission and to restore it. Both steps are safe to repeat."""
 
-    revoke: Callable[[UserManager, ProbeUser], Awaitable[None]]
-    restore: Callable[[UserManager, ProbeUser], Awaitable[None]]
+    revoke: Callable[[UserManager, ProbeUser], Awaitable[object]]
+    restore: Callable[[UserManager, ProbeUser], Awaitable[object]]
 
 
 async def _new_token(users: UserManager, user: ProbeUser) -> None:
@@ -101,11 +101,12 @@ REVOCATIONS: Final = (
 )
 
 
-async def retry_until_acknowledged(change: Callable[[], Awaitable[None]]) -> None:
+async def retry_until_acknowledged(change: Callable[[], Awaitable[object]]) -> None:
     """Retries `change` until it is acknowledged."""
     while True:
         try:
-            return await change()
+            await change()
+            return
         except InvalidArgument as problem:
             raise Violation("the load breaks no rule", repr(problem)) from problem
         except KVStoreError:
