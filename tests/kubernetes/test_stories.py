@@ -30,4 +30,4 @@ def test_a_release_without_logins_is_restored_after_a_write_to_the_empty_cluster
     operator.release.limit_memory()
     limited = {"resources": {"limits": {"memory": "512Mi"}}}
     operator.values |= {"http": limited | {"replicaCount": 1}, "continuousBackup": dict(limited)}
-    stories.restore_after_a_program_has_written_to_the_empty_cluster(operator)
+    stories.restore_after_a_program_has_written_to_the_empty_cluster(operator, ["http"])

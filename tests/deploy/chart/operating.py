@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import yaml
 
@@ -88,15 +88,15 @@ class Operator:
         self.release.stop_writes()
         return outcomes
 
-    def await_write_through(self, gateway: str) -> None:
-        """Runs a program until a write through the gateway succeeds. Earlier ones may fail."""
+    def await_a_write(self, gateways: Sequence[str]) -> None:
+        """Runs a program until it has written with a new client, and through each gateway."""
 
         def has_written() -> bool:
-            acknowledged = (line for line in self.release.writes() if line.startswith("ack"))
-            return any(f"/{gateway}" in line for line in acknowledged)
+            writes = [line for line in self.release.writes() if line.startswith("acknowledged")]
+            return all(f"/trial/{route}" in "".join(writes) for route in ("new", *gateways))
 
-        self.release.start_writes(Plan(name="trial", gateways=(gateway,)))
-        block_until(has_written, "the gateway has followed the new cluster", within_s=300)
+        self.release.start_writes(Plan(name="trial", gateways=gateways))
+        block_until(has_written, "each route leads to the new cluster", within_s=300)
         self.release.stop_writes()
 
     def stop_writing(self) -> None:

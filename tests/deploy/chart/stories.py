@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 import pytest
 
@@ -100,17 +101,19 @@ def lose_all_volumes_and_restore(operator: Operator) -> None:
     operator.back_up_now()
 
 
-def restore_after_a_program_has_written_to_the_empty_cluster(operator: Operator) -> None:
+def restore_after_a_program_has_written_to_the_empty_cluster(
+    operator: Operator, gateways: Sequence[str]
+) -> None:
     """Without logins, nothing keeps a program from the cluster that the empty pods create."""
     operator.release.create_claim("backups")
     archive = {"continuousBackup.enabled": True, "continuousBackup.claimName": "backups"}
-    operator.install({"partitions": 4, "http.enabled": True, **archive})
-    operator.write(gateways=("http",))
+    operator.install({"partitions": 4, **archive} | {f"{each}.enabled": True for each in gateways})
+    operator.write(gateways=gateways)
     operator.stop_writing()
     operator.await_backup()
 
     operator.shell(LOSE_ALL_VOLUMES)
-    operator.await_write_through("http")
+    operator.await_a_write(gateways)
     stop_services, empty_again, restore = commands_under(CHART_README, "Restoring")
     restore = restore.replace(" --set restore.tokenSecretName=root-token", "")
     operator.shell(stop_services)
@@ -121,5 +124,5 @@ def restore_after_a_program_has_written_to_the_empty_cluster(operator: Operator)
     assert "trial" not in operator.kvstore("scan")
 
     operator.upgrade({"continuousBackup.directory": "second"})
-    operator.write(gateways=("http",))
+    operator.write(gateways=gateways)
     operator.await_backup()

@@ -29,7 +29,8 @@ def test_a_release_that_has_lost_all_volumes_comes_back_from_its_backup(operator
 
 
 def test_a_release_without_logins_is_restored_after_a_write_to_the_empty_cluster(operator):
-    stories.restore_after_a_program_has_written_to_the_empty_cluster(operator)
+    # A gateway takes a minute to follow a new cluster, so only tests/kubernetes uses one.
+    stories.restore_after_a_program_has_written_to_the_empty_cluster(operator, gateways=())
 
 
 def test_nodes_and_copies_come_and_go_by_the_commands_of_the_notes(operator):
