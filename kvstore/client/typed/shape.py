@@ -19,10 +19,9 @@ class Shape:
     has_sets: bool = False
     has_fields_without_init: bool = False
     """Whether a field has `init=False` and a default. Pydantic writes it, but never reads it."""
-    fields_without_init: set[tuple[type, str]] = field(default_factory=set)
-    """All fields with `init=False`. Pydantic does not even write those without a default."""
-    dataclasses_with_serializer: set[type] = field(default_factory=set)
-    """Such a class may drop fields, and unlike a model does not tell which fields it has read."""
+    unreliable: set[tuple[type, str]] = field(default_factory=set)
+    """The fields of dataclasses that may not be stored: they have `init=False`, or their class has
+    a serializer."""
     union_members: tuple[type, ...] = ()
     """The classes that share a union with a plain type, such as a dict, and may read back so."""
     has_ambiguous_alias: bool = False
@@ -42,7 +41,7 @@ def shape_of(schema: Schema) -> Shape:
     for node, owner in nodes:
         match node.get("type"):
             case "dataclass" if "serialization" in node:
-                shape.dataclasses_with_serializer.add(node["cls"])
+                shape.unreliable |= {(node["cls"], name) for name in node["fields"]}
             case "union":
                 shape.union_members += _classes_beside_plain_types(node, definitions)
             case "set" | "frozenset":
@@ -115,7 +114,7 @@ def _add_fields_without_init(shape: Shape, owner: type, schemas: list[Schema]) -
     stored = {each["name"] for each in schemas}
     for name in [each.name for each in fields(owner) if not each.init]:
         shape.has_fields_without_init |= name in stored
-        shape.fields_without_init.add((owner, name))
+        shape.unreliable.add((owner, name))
 
 
 def _aliases(alias: object) -> set[str]:

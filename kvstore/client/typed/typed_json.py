@@ -11,7 +11,7 @@ from typing import Any, Final, Generic, TypeVar, get_type_hints
 from pydantic import PydanticUserError, RootModel, TypeAdapter, ValidationError
 from pydantic_core import PydanticSerializationError, from_json, to_json
 
-from kvstore.client.typed.differences import Comparison, LossCheck
+from kvstore.client.typed.differences import Comparison
 from kvstore.client.typed.shape import Shape, attribute_getter, field_names, is_private, shape_of
 from kvstore.errors import InvalidArgument
 
@@ -43,13 +43,11 @@ class TypedJson(Generic[T]):
 
     def encode(self, value: T) -> bytes:
         """Returns the JSON of `value`. Raises ValueError if storing it would lose something."""
-        data, shape = self.encode_unchecked(value), self._shape
-        read = self.decode(data)
-        if Comparison(shape).difference(value, read) is None:
-            return data
-        if loss := LossCheck(shape).difference(value, read):
+        data, comparison = self.encode_unchecked(value), Comparison(self._shape)
+        if loss := comparison.loss(value, self.decode(data)):
             raise ValueError(str(loss))
-        self._check_second_round(data)
+        if comparison.conversions or comparison.has_iterators:
+            self._check_second_round(data)
         return data
 
     def _check_second_round(self, data: bytes) -> None:
@@ -58,8 +56,7 @@ class TypedJson(Generic[T]):
             again = self.decode(self._dump(self.decode(data)))
         except ValueError as problem:
             raise ValueError(f"what is read back could not be stored again: {problem}") from problem
-        comparison = Comparison(self._shape, may_iterate=True)
-        if change := comparison.difference(self.decode(data), again):
+        if change := Comparison(self._shape).difference(self.decode(data), again):
             change.advice = "a validator or a serializer must not change a value at each read"
             raise ValueError(f"after the first read, {change}")
 

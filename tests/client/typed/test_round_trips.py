@@ -252,7 +252,7 @@ def read_back(kind, value):
         (Brief, Brief(dropped=1), "`dropped` is 1"),
         (list[str | Color], [Color.RED], "would read back as 'red'"),
         (list[Low | High], [High.ONE], "(High), but"),
-        (list[Taxed], [Tip(1)], "`[0].cents` is 2"),
+        (list[Taxed], [Tip(1)], "after the first read, the field `[0]` is"),
         (Account, Account(last=Withdrawal(3)), "`last` is a Withdrawal, but"),
         (Invoice, discounted(Invoice(5)), "stored only if it has a default"),
         (Forgetful, Forgetful(dropped=1), "`dropped` is 1"),
@@ -286,6 +286,11 @@ def test_a_value_that_would_lose_something_is_refused(kind, value, message):
 def test_a_conversion_is_allowed_and_its_result_is_stored_unchanged(kind, value, read):
     assert read_back(kind, value) == read
     assert read_back(kind, read) == read
+
+
+def test_a_set_without_equality_may_be_converted_once():
+    read = read_back(set[WithoutEq], {WithoutEq("Ada"), WithoutEq("Bob"), WithoutEq("eve")})
+    assert sorted(each.name for each in read) == ["ada", "bob", "eve"]
 
 
 def test_an_iterator_is_stored_unless_items_were_taken_from_it():
