@@ -1,0 +1,1 @@
+"""Everyday command lines, and the means to run them with any release."""
