@@ -143,7 +143,8 @@ class Comparison:
             names = [name for name in names if name not in left_out]
         found = self._of_attributes(written, read, names)
         if found is None and hasattr(type(written), "__pydantic_extra__"):
-            return self._of_mappings(_extra_fields(written), _extra_fields(read))
+            one, other = _extra_fields(written), _extra_fields(read)
+            return self._of_mappings(one, other) if one or other else None
         return found
 
     def _of_plain_objects(self, written: object, read: object) -> Difference | None:
@@ -197,8 +198,11 @@ class Comparison:
         members = {each: each for each in read}
         others = [each for each in read if each not in written] or read
         for member in written:
-            candidates = [members[member]] if member in members else others
-            if all(self.loss(member, each) for each in candidates):
+            if member in members:
+                is_lost = self.loss(member, members[member]) is not None
+            else:
+                is_lost = all(self.loss(member, each) for each in others)
+            if is_lost:
                 return Difference(written, read, advice=_DECLARE_THE_CLASS)
         return None if len(written) == len(read) else self._converted(written, read)
 
