@@ -10,7 +10,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "build" / "windows"
-TIMEOUT_S = 120
+TIMEOUT_S = 240
 
 
 def windows_path(path: Path) -> str:

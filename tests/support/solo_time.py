@@ -79,10 +79,10 @@ def unstalled_s() -> float:
 
 
 def _another_thread_is_runnable() -> bool:
-    if sys.platform != "linux":  # under Wine, /proc/self would be Wine's busy server
+    if sys.platform == "win32":  # under Wine, /proc/self would be Wine's busy server
         return False
     own = str(threading.get_native_id())
-    with suppress(OSError):  # a thread has just exited
+    with suppress(OSError):  # a thread has just exited, or this is not Linux
         for thread in Path("/proc/self/task").iterdir():
             if thread.name != own and b") R " in (thread / "stat").read_bytes():
                 return True
