@@ -21,6 +21,7 @@ from kvstore.node.joining.auto_join import resolve_auto_join
 from kvstore.node.joining.cluster_checks import check_listed_cluster
 from kvstore.node.local_member import ReplicaReplaced
 from kvstore.node.node import Node, OtherFounders
+from kvstore.node.outdated.guard import how_to_recover
 from kvstore.node.own_address import with_advertised_address
 from kvstore.node.recovery.service import NodeFrozen
 from kvstore.node.settings.settings import NodeSettings
@@ -74,7 +75,6 @@ def exit_error(problem: BaseException, settings: NodeSettings) -> KVStoreError |
             return ConfigurationError(
                 f"the data in {folder} have committed writes that the other nodes lack ({problem}),"
                 " as happens when those nodes were rolled back to older volumes. Keep this"
-                " directory, start the node on an empty one with --rejoin, and then run"
-                " `kvstore recover --rolled-back`"
+                f" directory, {how_to_recover(settings.node_id)}"
             )
     return None

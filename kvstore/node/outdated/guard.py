@@ -93,7 +93,8 @@ class OutdatedGuard:
         self._host.fail(
             ConfigurationError(
                 f"the data in {self._settings.data_dir} may have acknowledged writes that the other"
-                f" nodes lack: {reason}. Keep this directory, {self._how_to_recover()}"
+                f" nodes lack: {reason}. Keep this directory,"
+                f" {how_to_recover(self._settings.node_id)}"
             )
         )
 
@@ -205,15 +206,16 @@ class OutdatedGuard:
             ConfigurationError(
                 f"this node {OUTDATED_COPY} in {self._settings.data_dir}, and {finding}. If this"
                 " machine is retired, disable its service. If all volumes were rolled back,"
-                f" {self._how_to_recover()}. If only this node's newer data are lost, move these"
-                " away, and start the node with --rejoin"
+                f" {how_to_recover(self._settings.node_id)}. If only this node's newer data are"
+                " lost, move these away, and start the node with --rejoin"
             )
         )
 
-    def _how_to_recover(self) -> str:
-        """Returns the advice for a node that exits after a rollback. Such a node may be unable to
-        rejoin before the recovery, because that needs a leader in each of its groups."""
-        return (
-            f"run `kvstore recover --rolled-back --lost {self._settings.node_id}` with every node"
-            " that has exited, and then add those nodes again on empty directories"
-        )
+
+def how_to_recover(node_id: str) -> str:
+    """Returns the advice for a node that exits after a rollback. Such a node may be unable to
+    rejoin before the recovery, because that needs a leader in each of its groups."""
+    return (
+        f"run `kvstore recover --rolled-back --lost {node_id}` with every node that has exited, and"
+        " then add those nodes again on empty directories"
+    )

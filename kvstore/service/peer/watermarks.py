@@ -15,7 +15,7 @@ and its own log against the watermark that the peer reports. The node with the w
 
 A node of a cloned cluster has seen newer data too, but those of the clone. It is no witness, and is
 only refused. Two signs give it away: it is a second process of a peer that is in contact, or its
-own log lacks a watermark as well. A rollback never makes two logs lack each other's watermarks.
+own log lacks a watermark as well. One rollback cannot make two logs lack each other's watermarks.
 """
 
 from __future__ import annotations

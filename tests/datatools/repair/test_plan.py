@@ -85,18 +85,21 @@ def test_a_merge_is_silent_on_transactions_only_if_the_cluster_equals_one_moment
     assert IN_PART in scene.repair("equal.backup", "0", "--reapply")
 
 
-STALLED_RESTORE = """
-import asyncio, os, signal, sys
+TERMINATED_AFTER_A_CALL = """
+import os, signal, sys
 from kvstore import AsyncClient
 from kvstore.cli.main import main
 
-async def stall(*_arguments, **_options):
-    async def terminate():
-        os.kill(os.getpid(), signal.SIGTERM)
-        await asyncio.sleep(60)
-    await asyncio.gather(terminate(), asyncio.sleep(60))
+name = sys.argv.pop(1)
+method = getattr(AsyncClient, name)
 
-setattr(AsyncClient, sys.argv.pop(1), stall)
+async def call_and_terminate(*arguments, **options):
+    result = await method(*arguments, **options)
+    setattr(AsyncClient, name, method)
+    os.kill(os.getpid(), signal.SIGTERM)
+    return result
+
+setattr(AsyncClient, name, call_and_terminate)
 sys.exit(main())
 """
 
@@ -105,14 +108,18 @@ sys.exit(main())
 def test_sigterm_ends_a_merge_without_a_traceback_and_a_second_run_finishes_it(
     scene: Scene, step: str
 ) -> None:
-    scene.kv.put("lost", "value")
+    lost = dict.fromkeys((b"a", b"b", b"c"), b"value")
+    scene.kv.put_many(lost)
     scene.run("backup", "file.backup")
-    scene.kv.delete("lost")
+    scene.kv.delete_many(lost)
     words = [step, "restore", "file.backup", "--missing-in", ALL, "--reapply"]
     ended = subprocess.run(
-        [sys.executable, "-c", STALLED_RESTORE, *words], capture_output=True, text=True, check=False
+        [sys.executable, "-c", TERMINATED_AFTER_A_CALL, *words],
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert ended.returncode == 128 + signal.SIGTERM
     assert "Traceback" not in ended.stderr
     scene.repair("file.backup", ALL, "--reapply")
-    assert scene.kv.get("lost") == b"value"
+    assert dict(scene.kv.scan()) == lost
