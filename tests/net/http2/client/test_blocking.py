@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import struct
 from collections.abc import Iterator
 from contextlib import closing
 
@@ -48,6 +49,22 @@ def test_a_request_stays_within_the_window_of_its_stream(ends: Ends) -> None:
     connection.call(b"", b"", 30)
     with pytest.raises(ConnectionError, match="no capacity"):
         connection.call(b"", bytes(96), 30)
+
+
+def test_a_response_may_come_in_large_frames(ends: Ends) -> None:
+    connection, peer = ends
+    peer.sendall(response_frames(1, bytes(40_000)))
+    assert connection.call(b"", b"", 30) == bytes(40_000)
+    sent = peer.recv(1 << 16)
+    assert struct.pack(">HI", Setting.MAX_FRAME_SIZE, frames.FRAME_BYTES_MAX) in sent
+
+
+def test_a_frame_that_trickles_in_ends_at_the_deadline(ends: Ends) -> None:
+    connection, peer = ends
+    peer.sendall(bytes(1))
+    connection.deadline_s = 0.0
+    with pytest.raises(TimeoutError, match="deadline"):
+        connection._read(frames.HEADER_BYTES)
 
 
 @pytest.mark.parametrize(
