@@ -166,11 +166,16 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time."
 
+      # Automatic issuers renew when a third of the lifetime is left. A node cannot see whether a
+      # user who stays connected has renewed its certificate.
       - alert: KvstoreCertificateExpires
-        expr: kvstore_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: >
+          kvstore_certificate_expiry_timestamp_seconds{certificate!~"user .*"} - time() < 30 * 86400
+          unless kvstore_certificate_expiry_timestamp_seconds - time()
+          > kvstore_certificate_lifetime_seconds / 4
         labels: {severity: warning}
         annotations:
-          summary: "A certificate at {{ $labels.instance }} expires within 30 days: {{ $labels.certificate }}."
+          summary: "A certificate at {{ $labels.instance }} expires soon: {{ $labels.certificate }}."
 
       - alert: KvstoreConnectionsRunOut
         expr: process_open_fds{job="kvstore"} > 0.7 * process_max_fds

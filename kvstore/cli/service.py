@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
@@ -21,6 +22,8 @@ from kvstore.security.tls import Tls
 from kvstore.system.file_errors import FileErrorKind, classify_error
 
 _EXIT_TERMINATED: Final = 128 + signal.SIGTERM
+_HANGUP_S: Final = 1.0
+"""A terminal may send SIGHUP this long before it closes."""
 
 
 @asynccontextmanager
@@ -66,6 +69,7 @@ def stop_on_sigterm() -> Iterator[None]:
     """Makes SIGTERM cancel the block, as Ctrl-C does; the code after the block then continues.
 
     Use it in a task. Repeated signals are ignored, because the `timeout` command may send two.
+    SIGHUP has the same effect if the terminal has closed, and otherwise none.
     """
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     if task is None:
@@ -80,6 +84,7 @@ def stop_on_sigterm() -> Iterator[None]:
     no_signals = suppress(RuntimeError, ValueError)  # on Windows, or outside the main thread
     with no_signals:
         loop.add_signal_handler(signal.SIGTERM, terminate)
+        _handle_sighup(loop, terminate)
     try:
         yield
     except asyncio.CancelledError:
@@ -89,6 +94,32 @@ def stop_on_sigterm() -> Iterator[None]:
         if not terminated.is_set():
             with no_signals:
                 loop.remove_signal_handler(signal.SIGTERM)
+                loop.remove_signal_handler(signal.SIGHUP)
+
+
+def _handle_sighup(loop: asyncio.AbstractEventLoop, on_hangup: Callable[[], None]) -> None:
+    """Makes SIGHUP call `on_hangup` if the terminal has closed.
+
+    Tools for certificates and logs also send SIGHUP, to mean "reload". That needs no action,
+    because changed certificates are always read again.
+    """
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup
+        return
+    had_terminal = _has_terminal()
+
+    def check_terminal() -> None:
+        if had_terminal and not _has_terminal():
+            on_hangup()
+
+    loop.add_signal_handler(signal.SIGHUP, loop.call_later, _HANGUP_S, check_terminal)
+
+
+def _has_terminal() -> bool:
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True
 
 
 @contextmanager

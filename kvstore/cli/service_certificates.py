@@ -5,11 +5,25 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
+from operator import attrgetter
+from typing import Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.security.expiry import CHECK_INTERVAL_S, METRIC, CertificateExpiry, ExpiryNotices
+from kvstore.security.expiry import (
+    CHECK_INTERVAL_S,
+    LIFETIME_METRIC,
+    METRIC,
+    CertificateExpiry,
+    ExpiryNotices,
+    by_label,
+)
 from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.system.exposition import Labels, MetricKind, metric_lines
+
+_METRICS: Final = (
+    (METRIC, "When a certificate in use expires.", attrgetter("at_s")),
+    (LIFETIME_METRIC, "For how long it was issued.", attrgetter("lifetime_s")),
+)
 
 
 class _LoadedFiles:
@@ -49,14 +63,13 @@ class ServiceCertificates:
             self._warn(expiry.message())
 
     def lines(self) -> Iterator[str]:
-        """Yields the metric in the Prometheus text format; nothing without TLS."""
-        samples: dict[Labels, float] = {}
+        """Yields the metrics in the Prometheus text format; nothing without TLS."""
+        shown: dict[str, CertificateExpiry] = {}
         for label, files in self._loaded.items():
-            for expiry in sorted(files.expiries(), key=lambda each: -each.at_s):
-                samples[(f"{label} ca" if expiry.ca else label,)] = expiry.at_s
-        if samples:
-            text = "When a certificate in use expires."
-            yield from metric_lines(METRIC, MetricKind.GAUGE, text, ("certificate",), samples)
+            shown |= by_label(files.expiries(), label, f"{label} ca")
+        for name, text, field in _METRICS if shown else ():
+            samples: dict[Labels, float] = {(key,): field(each) for key, each in shown.items()}
+            yield from metric_lines(name, MetricKind.GAUGE, text, ("certificate",), samples)
 
     @asynccontextmanager
     async def watching(self) -> AsyncIterator[None]:

@@ -238,9 +238,18 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             MetricKind.GAUGE,
             "When a certificate expires: the node's, its CA's, and those of the 16 users that"
             " expire first. Gateways, mirrors and backups report their own.",
-            lambda sources: {(kind,): at for kind, at in sources.certificate_expiries().items()},
+            lambda sources: {(k,): each.at_s for k, each in sources.certificate_expiries().items()},
             ("certificate",),
-            alert_when="Less than 30 days from now.",
+            alert_when="Within 30 days and a quarter of the lifetime, except for users.",
+        ),
+        MetricFamily(
+            expiry.LIFETIME_METRIC,
+            MetricKind.GAUGE,
+            "The length of the validity period of each of those certificates.",
+            lambda sources: {
+                (kind,): each.lifetime_s for kind, each in sources.certificate_expiries().items()
+            },
+            ("certificate",),
         ),
         MetricFamily(
             "kvstore_nodes",

@@ -9,6 +9,7 @@ from kvstore.cluster.ids import GroupId, Term
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.replica.log.times import TimedApply, TimedLog
 from kvstore.replica.replica import Replica
+from kvstore.security.expiry import CertificateExpiry
 from kvstore.service.node_context import NodeContext
 from kvstore.storage.engine.engine import Engine
 
@@ -43,5 +44,5 @@ class MetricSources:
     reserve_bytes: int
     """The node refuses writes when its disk has less free space than this."""
     connections: Callable[[], int]
-    certificate_expiries: Callable[[], Mapping[str, float]] = dict
+    certificate_expiries: Callable[[], Mapping[str, CertificateExpiry]] = dict
     elections: ElectionCounter = field(default_factory=ElectionCounter)

@@ -13,7 +13,7 @@ import structlog
 from kvstore.errors import CannotStartYet, ConfigurationError
 from kvstore.security.certificates import read_node_name
 from kvstore.security.chain import chain_expiries, self_handshake_error
-from kvstore.security.expiry import CHECK_INTERVAL_S, CertificateExpiry, ExpiryNotices
+from kvstore.security.expiry import CHECK_INTERVAL_S, CertificateExpiry, ExpiryNotices, by_label
 from kvstore.security.tls import Tls, TlsCredentials, VersionMin
 from kvstore.security.tls_contexts import Path
 from kvstore.security.tls_errors import OWN_EXPIRED, OWN_NOT_YET_VALID
@@ -93,12 +93,9 @@ class CertificateMonitor:
             log = _log.warning if expiry.urgency == 1 else _log.error
             log("a certificate expires", file=expiry.file, reason=expiry.message())
 
-    def expiries(self) -> dict[str, float]:
-        """Returns the Unix times at which the node's certificate (key "node") and the earliest of
-        its CA certificates (key "ca") expire.
-        """
-        latest_first = sorted(self._expiries, key=lambda each: -each.at_s)
-        return {"ca" if each.ca else "node": each.at_s for each in latest_first}
+    def expiries(self) -> dict[str, CertificateExpiry]:
+        """Returns when the node's certificate (key "node") and its CA's (key "ca") expire."""
+        return by_label(self._expiries, "node", "ca")
 
     def warnings(self) -> list[str]:
         """Returns a sentence for each certificate problem that an operator should fix."""

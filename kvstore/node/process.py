@@ -31,6 +31,7 @@ from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT
 from kvstore.node.systemd import SystemdNotifier
 from kvstore.parsing.misspelt import unknown_variables
 from kvstore.replica.disk.prefetch import READER_THREADS
+from kvstore.security.expiry import CertificateExpiry
 from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import TlsCredentials
 from kvstore.service.auth import audit
@@ -67,7 +68,7 @@ def real_dependencies(
     tls: TlsCredentials | None = None,
     warnings: Callable[[], Sequence[str]] = tuple,
     spans: OtelSpanExporter | None = None,
-    certificate_expiries: Callable[[], Mapping[str, float]] = dict,
+    certificate_expiries: Callable[[], Mapping[str, CertificateExpiry]] = dict,
     open_engine: Callable[[str], Engine] = RocksEngine,
     requests_bytes: int = REQUESTS_BYTES_MAX,
     peers_bytes: int = PEERS_BYTES_DEFAULT,

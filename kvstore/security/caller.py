@@ -18,5 +18,5 @@ class Caller:
     is_encrypted: bool = False
     token_id: str = ""
     """The id of the token that the caller has presented; empty without a well-formed token."""
-    certificate_expires_s: float = 0.0
-    """The Unix time at which a user's certificate expires; 0 without one."""
+    certificate_validity_s: tuple[float, float] | None = None
+    """The Unix times between which a user's certificate is valid; None without one."""

@@ -44,16 +44,13 @@ def chain_expiries(cert: Path, ca: Path) -> list[CertificateExpiry]:
     """
     current, *intermediates = read_certificates(cert)
     unused = dict.fromkeys(intermediates, cert) | dict.fromkeys(read_certificates(ca), ca)
-    found = [CertificateExpiry(os.fspath(cert), _expires_at_s(current))]
+    found = [_expiry_of(current, cert, is_ca=False)]
     while current.issuer != current.subject:
         issuers = [each for each in unused if _has_signed(each, current)]
         if not issuers:
             break
         current = max(issuers, key=_expires_at_s)  # a renewed CA may be listed beside the old one
-        subject = current.subject.rfc4514_string()
-        found.append(
-            CertificateExpiry(os.fspath(unused.pop(current)), _expires_at_s(current), subject)
-        )
+        found.append(_expiry_of(current, unused.pop(current), is_ca=True))
     return found
 
 
@@ -65,8 +62,15 @@ def expiries_of(files: Tls) -> list[CertificateExpiry]:
     ca_file = os.fspath(files.ca)
     if all(each.file != ca_file for each in found):
         last = max(read_certificates(ca_file), key=_expires_at_s)
-        found.append(CertificateExpiry(ca_file, _expires_at_s(last), last.subject.rfc4514_string()))
+        found.append(_expiry_of(last, ca_file, is_ca=True))
     return found
+
+
+def _expiry_of(certificate: x509.Certificate, file: Path, *, is_ca: bool) -> CertificateExpiry:
+    at_s = _expires_at_s(certificate)
+    lifetime_s = at_s - certificate.not_valid_before_utc.timestamp()
+    subject = certificate.subject.rfc4514_string() if is_ca else ""
+    return CertificateExpiry(os.fspath(file), at_s, lifetime_s, subject)
 
 
 def _expires_at_s(certificate: x509.Certificate) -> float:

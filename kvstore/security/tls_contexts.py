@@ -84,10 +84,12 @@ def peer_certificate_names(
     return node, user
 
 
-def peer_certificate_expiry_s(connection: ssl.SSLObject) -> float:
-    """Returns the Unix time at which the peer's certificate expires. The peer must have one."""
+def peer_certificate_validity_s(connection: ssl.SSLObject) -> tuple[float, float]:
+    """Returns the Unix times between which the peer's certificate is valid. The peer must have
+    one."""
     certificate: Any = connection.getpeercert()
-    return ssl.cert_time_to_seconds(certificate["notAfter"])
+    to_seconds = ssl.cert_time_to_seconds
+    return to_seconds(certificate["notBefore"]), to_seconds(certificate["notAfter"])
 
 
 def node_certificate_error(connection: ssl.SSLObject | ssl.SSLSocket) -> str:

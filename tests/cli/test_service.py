@@ -2,9 +2,12 @@
 
 import asyncio
 import errno
+import os
 import signal
 import socket
-from contextlib import nullcontext
+import subprocess
+import sys
+from contextlib import contextmanager, nullcontext
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -125,3 +128,63 @@ def test_a_service_exits_with_3_only_if_time_may_heal_its_problem(problem, code)
             raise problem
 
     assert run_reporting_errors(serve) == code
+
+
+SERVICE = """
+import asyncio, fcntl, pathlib, signal, sys, termios
+from kvstore.cli.service import as_service
+
+async def serve():
+    async with as_service(None, None, {}):
+        print("serving", flush=True)
+        await asyncio.Event().wait()
+    pathlib.Path(sys.argv[1]).touch()
+
+signal.signal(signal.SIGHUP, getattr(signal, sys.argv[2]))
+if sys.stdin.isatty():
+    fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+asyncio.run(serve())
+"""
+
+
+@contextmanager
+def a_service(stopped, stdin, on_sighup=signal.SIG_DFL):
+    """Runs a service, which creates the file `stopped` after an orderly stop."""
+    line = sys.executable, "-c", SERVICE, stopped, on_sighup.name
+    with subprocess.Popen(
+        line, stdin=stdin, stdout=subprocess.PIPE, start_new_session=True
+    ) as process:
+        try:
+            assert process.stdout.readline() == b"serving\n"
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("place", ["no terminal", "open terminal", "nohup in a closed terminal"])
+def test_sighup_does_not_end_a_service(place, tmp_path):
+    outer, inner = os.openpty()
+    stdin = subprocess.DEVNULL if place == "no terminal" else inner
+    on_sighup = signal.SIG_IGN if "nohup" in place else signal.SIG_DFL
+    with (
+        open(outer) as terminal,
+        open(inner),
+        a_service(tmp_path / "x", stdin, on_sighup) as process,
+    ):
+        if "closed" in place:
+            terminal.close()
+        process.send_signal(signal.SIGHUP)
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.wait(1.5)
+        process.terminate()
+        assert process.wait(60) == 0
+
+
+@pytest.mark.process
+def test_a_service_stops_in_order_when_its_terminal_closes(tmp_path):
+    outer, inner = os.openpty()
+    with open(outer) as terminal, open(inner), a_service(tmp_path / "stopped", inner) as process:
+        terminal.close()
+        assert process.wait(60) == 0
+    assert (tmp_path / "stopped").exists()

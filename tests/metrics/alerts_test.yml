@@ -215,7 +215,7 @@ tests:
           - exp_labels: {severity: critical, job: kvstore, cluster: b}
             exp_annotations: {summary: "Nodes have vanished from the targets of Prometheus."}
 
-  - name: the certificates of a user and of a gateway expire, and that of a mirror does not
+  - name: the certificate of a gateway expires, that of a mirror does not, and users do not count
     interval: 1m
     input_series:
       - series: kvstore_certificate_expiry_timestamp_seconds{instance="n1", certificate="user ada"}
@@ -224,11 +224,32 @@ tests:
         values: 2500000x2
       - series: kvstore_certificate_expiry_timestamp_seconds{instance="mirror", certificate="client"}
         values: 2700000x2
+      - series: kvstore_certificate_lifetime_seconds{instance="mirror", certificate="client"}
+        values: 31536000x2
     alert_rule_test:
       - alertname: KvstoreCertificateExpires
         eval_time: 1m
         exp_alerts:
-          - exp_labels: {severity: warning, instance: n1, certificate: user ada}
-            exp_annotations: {summary: "A certificate at n1 expires within 30 days: user ada."}
           - exp_labels: {severity: warning, instance: web, certificate: listen}
-            exp_annotations: {summary: "A certificate at web expires within 30 days: listen."}
+            exp_annotations: {summary: "A certificate at web expires soon: listen."}
+
+  - name: a certificate of a day is renewed after 16 hours on n1, and not on n2
+    interval: 1m
+    input_series:
+      - series: kvstore_certificate_expiry_timestamp_seconds{instance="n1", certificate="node"}
+        values: 28800x9 115200x180
+      - series: kvstore_certificate_expiry_timestamp_seconds{instance="n2", certificate="node"}
+        values: 28800x190
+      - series: kvstore_certificate_lifetime_seconds{instance="n1", certificate="node"}
+        values: 86400x190
+      - series: kvstore_certificate_lifetime_seconds{instance="n2", certificate="node"}
+        values: 86400x190
+    alert_rule_test:
+      - alertname: KvstoreCertificateExpires
+        eval_time: 9m
+        exp_alerts: []
+      - alertname: KvstoreCertificateExpires
+        eval_time: 125m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n2, certificate: node}
+            exp_annotations: {summary: "A certificate at n2 expires soon: node."}

@@ -39,7 +39,7 @@ def events(logs: list[Any]) -> list[tuple[str, str]]:
 def test_certificate_expiry_is_reported_a_month_and_a_day_ahead(
     certs: Certs, days: int, level: str | None, said: str | None
 ) -> None:
-    certs.make(nodes=["n1"], days=days)
+    certs.make_old(nodes=["n1"], days_left=days)
     with capture_logs() as logs:
         watch = watching(certs)
         watch.check_files()
@@ -54,7 +54,7 @@ def test_certificate_expiry_is_reported_a_month_and_a_day_ahead(
 def test_certificate_expiry_is_logged_once_at_each_threshold(
     certs: Certs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    certs.make(nodes=["n1"], days=31)
+    certs.make_old(nodes=["n1"], days_left=31)
     now = time.time()
     day_s = 86_400
     watch = watching(certs)
@@ -66,6 +66,33 @@ def test_certificate_expiry_is_logged_once_at_each_threshold(
         seen.append([each["log_level"] for each in logs])
     assert seen == [[], ["warning"], [], ["error"], [], ["error"], []]
     assert "expired on" in watch.warnings()[0]
+
+
+@pytest.mark.parametrize(
+    ("days", "warned_with", "error_with"),
+    [(1, "5 hours", "74 minutes"), (90, "18 days", "12 hours")],
+)
+def test_an_automatic_renewal_raises_no_warning_and_a_failed_one_does(
+    certs: Certs, monkeypatch: pytest.MonkeyPatch, days: int, warned_with: str, error_with: str
+) -> None:
+    """Issuers renew when a third of the lifetime is left."""
+    certs.make(nodes=["n1"], days=days)
+    watch = watching(certs)
+    expiry = watch.expiries()["node"]
+
+    def logged_with(left_s: float) -> list[tuple[str, str]]:
+        monkeypatch.setattr(time, "time", lambda: expiry.at_s - left_s)
+        with capture_logs() as logs:
+            watch.check_files()
+        return [
+            (each["log_level"], each["reason"].split(" in ")[-1].split(",")[0]) for each in logs
+        ]
+
+    assert logged_with(0.99 * expiry.lifetime_s) == logged_with(0.3 * expiry.lifetime_s) == []
+    assert watch.warnings() == []
+    assert logged_with(0.21 * expiry.lifetime_s) == [("warning", warned_with)]
+    assert len(watch.warnings()) == 1
+    assert logged_with(min(0.0499 * expiry.lifetime_s, 43_200)) == [("error", error_with)]
 
 
 def test_new_certificates_are_reloaded_and_broken_ones_are_rejected(certs: Certs) -> None:

@@ -137,7 +137,7 @@ async def test_a_caller_whose_certificate_lacks_client_auth_gets_a_clear_error(
 
 @pytest.mark.parametrize("file", ["node.pem", "ca.pem"])
 def test_the_expiry_of_a_ca_in_the_chain_is_reported(tmp_path: Path, file: str) -> None:
-    signer, unused = issue("signing CA", ROOT, days=(-9, 3)), issue("old CA", days=(-9, 1))
+    signer, unused = issue("signing CA", ROOT, days=(-90, 3)), issue("old CA", days=(-9, 1))
     leaf = issue("n1", signer)
     if file == "ca.pem":
         files = write(tmp_path, [unused, signer, ROOT], leaf)
@@ -146,7 +146,16 @@ def test_the_expiry_of_a_ca_in_the_chain_is_reported(tmp_path: Path, file: str) 
     watch = CertificateMonitor(files, "1.3", "n1")
     (warning,) = watch.warnings()
     assert f"'CN=signing CA' in {tmp_path / file} expires in 2 days" in warning
-    assert watch.expiries() == {
+    assert {label: each.at_s for label, each in watch.expiries().items()} == {
         "node": leaf.certificate.not_valid_after_utc.timestamp(),
         "ca": signer.certificate.not_valid_after_utc.timestamp(),
     }
+
+
+def test_the_metrics_show_a_root_that_expires_behind_a_short_lived_signing_ca(
+    tmp_path: Path,
+) -> None:
+    root = issue("root CA", days=(-900, 20))
+    signer = issue("signing CA", root, days=(-1, 3))
+    watch = CertificateMonitor(write(tmp_path, [signer, root], issue("n1", signer)), "1.3", "n1")
+    assert watch.expiries()["ca"].ca == "CN=root CA"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.service_certificates import ServiceCertificates
-from kvstore.security.expiry import DAY_S
+from kvstore.security.expiry import DAY_S, LIFETIME_METRIC, METRIC
 from kvstore.security.tls import Tls
 from tests.support.certs import Certs
 
@@ -18,7 +18,7 @@ VERSION_3 = b"\xa0\x03\x02\x01\x02"
 
 
 def days_left(watched: ServiceCertificates) -> dict[str, int]:
-    samples = [line.split('"') for line in watched.lines() if not line.startswith("#")]
+    samples = [line.split('"') for line in watched.lines() if line.startswith(METRIC)]
     return {label: round((float(rest[1:]) - time.time()) / DAY_S) for _, label, rest in samples}
 
 
@@ -34,8 +34,17 @@ def test_the_metric_has_each_certificate_and_ca(certs: Certs) -> None:
     assert days_left(ServiceCertificates(files, print)) == expected
 
 
+def test_a_fresh_certificate_of_a_day_reports_its_lifetime_and_no_warning(certs: Certs) -> None:
+    certs.make_old(users=["ada"], days_left=1, lifetime_days=1)
+    warnings: list[str] = []
+    watched = ServiceCertificates({"client": certs.files("ada")}, warnings.append)
+    watched.check()
+    assert warnings == []
+    assert f'{LIFETIME_METRIC}{{certificate="client"}} 86400.0' in list(watched.lines())
+
+
 def test_the_warning_lasts_until_usable_files_replace_the_certificate(certs: Certs) -> None:
-    certs.make(users=["ada"], days=20)
+    certs.make_old(users=["ada"], days_left=20)
     warnings: list[str] = []
     watched = ServiceCertificates({"client": certs.files("ada")}, warnings.append)
     watched.check()

@@ -27,9 +27,20 @@ class Certs:
         self, *, nodes: list[str] | None = None, users: list[str] | None = None
     ) -> None:
         """Creates certificates that expired yesterday."""
+        self.make_old(nodes=nodes, users=users, days_left=-1, lifetime_days=8)
+
+    def make_old(
+        self,
+        *,
+        nodes: list[str] | None = None,
+        users: list[str] | None = None,
+        days_left: int,
+        lifetime_days: int = 365,
+    ) -> None:
+        """Creates certificates that were issued so long ago that they have `days_left`."""
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(certificates, "_CLOCK_SKEW", timedelta(days=9))
-            self.make(nodes=nodes, users=users, days=-1)
+            patch.setattr(certificates, "_CLOCK_SKEW", timedelta(days=lifetime_days - days_left))
+            self.make(nodes=nodes, users=users, days=days_left)
 
     def files(self, name: str | None = None, *, is_optional: bool = False) -> Tls:
         """Returns the TLS files of a node or user. Without `name`, returns only the CA."""

@@ -27,7 +27,7 @@ _EXPECTED = {
     "backup": {"client"},
     "mirror": {"client", "target"},
 }
-"""The certificates for which the alert must fire, at least."""
+"""The certificates that each process must report as expiring, at least."""
 
 
 def alerts_of(deployment: Deployment, name: str) -> set[str]:

@@ -35,7 +35,7 @@ def add_http(parser: Parser) -> None:
 
     On SIGTERM, the gateway refuses new connections, ends its watches, and gives other requests 15 s
     to finish. An open connection may still send one request within 2 s, so a proxy that reuses
-    connections loses no response.
+    connections loses no response. SIGHUP stops the gateway only if its terminal has closed.
 
     /readyz fails once the gateway has been unable to read from half of the partitions for 8 s. So a
     gateway that is cut off from the majority becomes unready, but a failover leaves it ready. If

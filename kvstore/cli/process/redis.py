@@ -36,7 +36,8 @@ def add_redis(parser: Parser) -> None:
     as if they had timed out, and new pops get no reply. Scripts still run, even if they pop. The
     gateway serves other commands until 2 s after it has handed out the last element, so that
     workers can record their jobs. It then finishes the running commands, and exits. In an outage,
-    stopping can take twice --timeout, plus 2 s.
+    stopping can take twice --timeout, plus 2 s. SIGHUP stops the gateway only if its terminal has
+    closed.
 
     /healthz fails only once the cluster has been replaced. /readyz succeeds while the cluster
     answers, and the gateway answers PING on a new connection (QUIT, if PING needs a login). INFO

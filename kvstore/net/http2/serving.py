@@ -33,7 +33,7 @@ from kvstore.net.http2.server_end import ServerConnectionBase
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import Code
 from kvstore.security.caller import Caller
-from kvstore.security.tls_contexts import peer_certificate_expiry_s, peer_certificate_names
+from kvstore.security.tls_contexts import peer_certificate_names, peer_certificate_validity_s
 
 _STREAMS_MAX: Final = 4096
 _HANDSHAKE_TIMEOUT_S: Final = 5.0
@@ -113,9 +113,9 @@ class ServerConnection(ServerConnectionBase):
         """Records the identity in the client's certificate after the TLS handshake. As the `check`
         of EncryptedTransport, it returns an empty string to accept the connection."""
         node, user = peer_certificate_names(session)
-        expires_s = 0.0 if user is None else peer_certificate_expiry_s(session)
+        validity_s = None if user is None else peer_certificate_validity_s(session)
         self.caller = replace(
-            self.caller, node=node, user=user, is_encrypted=True, certificate_expires_s=expires_s
+            self.caller, node=node, user=user, is_encrypted=True, certificate_validity_s=validity_s
         )
         return ""
 

@@ -246,8 +246,8 @@ class AuthInterceptor:
         return caller_context
 
     def _record_certificate(self, caller: Caller) -> None:
-        if caller.user is not None and caller.certificate_expires_s:
-            self.certificates.record(caller.user, caller.certificate_expires_s)
+        if caller.user is not None and caller.certificate_validity_s:
+            self.certificates.record(caller.user, *caller.certificate_validity_s)
 
     def _authenticate(
         self,

@@ -9,6 +9,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 from typing import Self
 
@@ -21,6 +22,7 @@ from kvstore.client.transport.channel import DirectChannel, call_once
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1.admin_pb2 import MetricsRequest
 from kvstore.local.plan import free_ports
+from kvstore.security import certificates
 from kvstore.security.tls import Tls, TlsCredentials
 from tests.conftest import Command
 from tests.support.certs import Certs
@@ -163,7 +165,9 @@ def test_an_expiring_certificate_is_reported_in_status_logs_and_metrics(
 ) -> None:
     set_variables(monkeypatch, secure)
     certs = str(secure.data_dir / "certs")
-    assert command("certs", "create", certs, "--nodes", "n2", "--days", "20").code == 0
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "_CLOCK_SKEW", timedelta(days=345))  # as if issued back then
+        assert command("certs", "create", certs, "--nodes", "n2", "--days", "20").code == 0
     deadline_s = time.monotonic() + 40
     text = "note: node n2: the certificate in "
     while text not in (found := command("status").out.decode()):
@@ -174,6 +178,8 @@ def test_an_expiring_certificate_is_reported_in_status_logs_and_metrics(
     metrics = asyncio.run(metrics_of(secure, "n2"))
     (at_s,) = re.findall(r'expiry_timestamp_seconds\{certificate="node"\} (\S+)', metrics)
     assert round((float(at_s) - time.time()) / 86_400) == 20
+    (lifetime_s,) = re.findall(r'lifetime_seconds\{certificate="node"\} (\S+)', metrics)
+    assert round(float(lifetime_s) / 86_400) == 365
 
 
 def test_a_node_listens_on_no_socket_but_its_port(secure: LocalCluster) -> None:

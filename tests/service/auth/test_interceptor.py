@@ -448,8 +448,8 @@ async def test_the_certificate_of_a_connection_is_watched_until_its_user_is_remo
     door: AuthHarness,
 ) -> None:
     expires_s = time.time() + 1e6
-    await door(GET, Call(Caller("a", user="alice", certificate_expires_s=expires_s)))
-    assert door.interceptor.certificates.expiries() == {"user alice": expires_s}
+    await door(GET, Call(Caller("a", user="alice", certificate_validity_s=(0.0, expires_s))))
+    assert door.interceptor.certificates.expiries()["user alice"].at_s == expires_s
     door.meta.give("carol", "app")
     door.interceptor.tick()
     assert door.interceptor.certificates.expiries() == {}
