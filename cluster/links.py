@@ -138,6 +138,8 @@ class _Link:
         self.snapshot_acks = 0
         self.last: LinkProbe | None = None
         self.arrived_s = 0.0
+        self.interval_s = 0.0
+        """How long the peer waited before it sent `last`; the usual time if probes were lost."""
         self.overdue_s = 0.0
         """The meter's total of overdue time when `last` arrived."""
         self.round_trip_s = 0.0
@@ -286,7 +288,9 @@ class LinkMeter:
         last, overdue_s = link.last, self._total_overdue_s(now_s)
         if last is not None and probe.number > last.number:  # else the peer may have restarted
             is_next = probe.number == last.number + 1
-            expected_s = probe.sent_s - last.sent_s if is_next else self._interval_s
+            expected_s = link.interval_s = (
+                probe.sent_s - last.sent_s if is_next else self._interval_s
+            )
             stalled_s = now_s - link.arrived_s - expected_s - (overdue_s - link.overdue_s)
             if stalled_s >= self._stall_s_min(link, probe):
                 link.stalls[-1] += min(stalled_s, STALL_PERIODS_MAX * self.period_s)
@@ -376,6 +380,10 @@ class LinkMeter:
             )
         probe = self.last_probe(receiver)
         return _FAULTLESS if probe is None else probe.figures.get(sender, _FAULTLESS)
+
+    def heartbeat_s(self, peer: ReplicaId) -> float:
+        """Returns how long the probed `peer` waited before it sent its last probe."""
+        return self._links[peer].interval_s
 
     def is_cut(self, one: ReplicaId, other: ReplicaId) -> bool:
         """Returns whether the link between two nodes is known to be cut in either direction."""

@@ -70,6 +70,14 @@ class LinkMonitor:
         """Returns the present fault of the link from `peer` and its symptom, if there is one."""
         meter = self._host.links
         figures, probe = meter.figures(meter.me, peer), meter.last_probe(peer)
+        is_flapping = self._host.flap_damping.must_wait(peer, within_periods=STALL_PERIODS)
+        heartbeat_s = meter.heartbeat_s(peer)
+        # A peer that stays silent for twice its interval has another fault by now.
+        if (is_flapping or figures.is_cut) and heartbeat_s >= max(meter.period_s, silent_s / 2):
+            return "flapping", (
+                f"sends heartbeats {heartbeat_s:.1f} s apart, but the receiver's election timeout"
+                f" begins at {meter.period_s:.1f} s"
+            )
         if figures.is_cut:
             return "cut", f"has delivered nothing for {silent_s:.0f} s"
         has_unfit_end = meter.is_unfit or (probe is not None and probe.is_unfit)
@@ -79,9 +87,7 @@ class LinkMonitor:
         is_faulty = has_unfit_end or meter.is_losing(peer)
         if is_faulty and stalled_periods >= periods_min and meter.has_just_stalled(peer):
             return "lossy", f"stalls {min(1.0, stalled_periods / STALL_PERIODS):.0%} of the time"
-        if self._host.flap_damping.must_wait(peer, within_periods=STALL_PERIODS):
-            return "flapping", "keeps going silent"
-        return None
+        return ("flapping", "keeps going silent") if is_flapping else None
 
     def _stuck(self) -> Iterator[tuple[ReplicaId, str]]:
         meter = self._host.links

@@ -458,7 +458,10 @@ def _link_warnings(status: ClusterStatus) -> Iterator[str]:
         yield f"Degraded: {degraded}"
         yield from _link_sentences(status)
         if _only_flaps(status):
-            yield "Check the sender for swapping, CPU limits, crashes and network outages."
+            yield (
+                "Check the sender for swapping, CPU limits, crashes, network outages and a long"
+                " --heartbeat-ms."
+            )
         else:
             yield "Check firewalls, packet loss and the MTU on these links."
 

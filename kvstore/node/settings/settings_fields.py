@@ -466,8 +466,9 @@ class SettingsFields(BaseModel):
 
     @property
     def election_ticks_min(self) -> int:
-        """`election_timeout_ms_min` in whole ticks, rounded up."""
-        return -(-self.election_timeout_ms_min // self.tick_ms)
+        """`election_timeout_ms_min` in whole ticks, rounded up, and longer than two heartbeats,
+        which are rounded up too."""
+        return max(-(-self.election_timeout_ms_min // self.tick_ms), 2 * self.heartbeat_ticks + 1)
 
     @property
     def election_ticks_max(self) -> int:

@@ -9,6 +9,7 @@ import pytest
 from kvstore.cli.commands import parser_of
 from kvstore.cli.process.serve import settings_from
 from kvstore.errors import ConfigurationError
+from kvstore.node.policies import raft_config
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import parse_address, parse_nodes
 from kvstore.node.settings.settings_sources import load_settings
@@ -58,6 +59,18 @@ def test_timers_are_whole_ticks_rounded_up() -> None:
     settings = load_settings(VALID | times)
     assert settings.heartbeat_ticks == 3
     assert (settings.election_ticks_min, settings.election_ticks_max) == (13, 25)
+
+
+def test_timers_that_pass_the_check_stay_valid_in_whole_ticks() -> None:
+    for heartbeat_ms in range(50, 200, 5):
+        shortest_ms = 3 * heartbeat_ms
+        times = {
+            "heartbeat_ms": heartbeat_ms,
+            "election_timeout_ms_min": shortest_ms,
+            "election_timeout_ms_max": shortest_ms + 100,
+        }
+        config = raft_config(load_settings(VALID | times))
+        assert shortest_ms <= 50 * config.election_ticks_min <= shortest_ms + 100
 
 
 def test_settings_cannot_be_changed() -> None:

@@ -5,6 +5,7 @@ import pytest
 from kvstore import Unavailable
 from kvstore.cli.admin.nodes import unsettled_reasons
 from tests.simulation.slow_nodes.trial import keys_of, write_in_turn
+from tests.simulation.stage import a_stage
 from tests.simulation.survival.operator import an_operator
 
 
@@ -76,3 +77,18 @@ def test_a_handover_is_not_reported_as_a_lost_majority_but_a_real_loss_is():
         for machine in site.machines[1:]:
             machine.kill()
         assert len(operator.status().survival.unavailable) == 1 + len(status.partitions)
+
+
+def test_a_heartbeat_that_is_slower_than_the_election_timeout_of_a_peer_is_named():
+    with a_stage() as stage:
+        stage.cluster.step_downs.on_step_down = lambda *_: None  # its peers depose n3
+        node = stage.cluster.machines["n3"]
+        timers = {"election_timeout_ms_min": 3000, "election_timeout_ms_max": 6000}
+        node.settings = node.settings.model_copy(update={"heartbeat_ms": 1000, **timers})
+        node.kill()
+        node.start()
+        stage.wait(15.0)
+        program = stage.program()
+        problems = {link.problem for link in program.run(program.kv.status()).links if link.fault}
+    symptom = "sends heartbeats 1.0 s apart, but the receiver's election timeout begins at 0.6 s"
+    assert problems == {f"n3 -> n1 {symptom}", f"n3 -> n2 {symptom}"}
