@@ -17,6 +17,7 @@ from kvstore.errors import KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.service.admin.meta_calls import MetaCalls
+from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.rpc.handlers import Context
 
 END_MOVE: Final = Method(pb.EndMoveRequest, pb.EndMoveResponse)
@@ -43,6 +44,9 @@ class MoveEndReporter:
             task.add_done_callback(lambda _task: self._in_flight.pop(command.partition))
 
     async def _send_report(self, command: EndMove) -> None:
+        # The round that found the end of the move may have begun in a user's call, whose context
+        # this task inherits. The leader of the meta group would refuse a report from that user.
+        CALLER_CONTEXT.set(None)
         request = pb.EndMoveRequest(
             partition_id=command.partition,
             old_member_id=command.old,
