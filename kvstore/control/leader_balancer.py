@@ -29,7 +29,6 @@ from kvstore.cluster.partition.placement import (
 )
 from kvstore.control.candidates import transfer_candidates, voluntary_candidates
 from kvstore.replica.host import Host
-from kvstore.replica.replica import Replica
 
 _OUTREACHED_ROUNDS: Final = 5
 """A peer's figures are older than this node's, so a dead voter at first looks like a cut link."""
@@ -53,34 +52,24 @@ class LeaderBalancer:
         self._period_ticks = host.config.election_ticks_max
         self._start_ticks = range(0, 2 * self._period_ticks, host.config.heartbeat_ticks)
         self._draining = False
-        self._handing_over: dict[GroupId, Replica] = {}
+        self.is_handing_over = False
+        """Whether this node is draining, and still leads a group that another could take over."""
         self._bootstrap_term = 0
         self._outreached: dict[GroupId, int] = {}
         """By group: for how many rounds of balancing another voter has reached more voters."""
         self._handovers: dict[GroupId, int] = {}
         """By group: how often this node has handed it over during the present cut."""
 
-    @property
-    def is_handing_over(self) -> bool:
-        """Whether this node still leads a group that another node could take over."""
-        return bool(self._handing_over)
-
     def drain(self) -> None:
-        """Transfers the leadership of each group that this node leads, at most once per group.
-
-        If a group's leadership comes back, the other node must be draining too. A second
-        transfer would only pass the leadership back and forth between the two nodes.
-        """
+        """Transfers the leadership of each group that this node leads, now and at every tick."""
         self._draining = True
-        self._handing_over = dict(self._host.replicas)
         self._hand_over()
 
     def tick(self) -> None:
         """Transfers leadership away if draining. Otherwise proposes the first cluster map if
         there is none, or periodically balances the leaders. Call this after the host's tick."""
         if self._draining:
-            if self._host.ticks % self._host.config.heartbeat_ticks == 0:
-                self._hand_over()
+            self._hand_over()
             return
         cluster_map = self._host.meta.map
         if cluster_map is None:
@@ -158,15 +147,20 @@ class LeaderBalancer:
             host.transfer_leadership(group_of(partition), to)
 
     def _hand_over(self) -> None:
-        leads: dict[GroupId, TransferCandidates] = {
-            group: transfer_candidates(self._host, replica)
-            for group, replica in self._handing_over.items()
-            if replica.is_leader and group in self._host.replicas
+        host = self._host
+        # The peers count this node as alive for an election timeout after its exit. Without this
+        # announcement, they would return its partitions to it, and hold their writes meanwhile.
+        # It also keeps two draining nodes from passing a group back and forth.
+        host.declare_unfit()
+        leads = {
+            group: transfer_candidates(host, replica)
+            for group, replica in host.replicas.items()
+            if replica.is_leader
         }
-        targets = dict(drain_targets(self._me, leads))
-        self._handing_over = {group: self._handing_over[group] for group in targets}
-        for group, to in targets.items():
-            self._host.transfer_leadership(group, to)
+        targets = drain_targets(self._me, leads)
+        self.is_handing_over = bool(targets)
+        for group, to in targets:
+            host.transfer_leadership(group, to)
 
 
 def applied_map(host: Host) -> ClusterMap | None:

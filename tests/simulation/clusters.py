@@ -16,7 +16,12 @@ DISK_S = 0.002
 
 
 def a_cluster(
-    kernel: Kernel, rates: Mapping[str, float] | None = None, nodes: int = 3, **more: object
+    kernel: Kernel,
+    rates: Mapping[str, float] | None = None,
+    nodes: int = 3,
+    *,
+    may_evict_early: bool = True,
+    **more: object,
 ) -> SimulatedCluster:
     """Returns `nodes` nodes with default settings, overridden by `more`, and these clock `rates`.
 
@@ -44,4 +49,4 @@ def a_cluster(
     shape = RunConfig(
         len(names), settings, NetworkConditions(), DISK_S, no_load, 0.0, dict(rates or {})
     )
-    return SimulatedCluster(kernel, shape, ())
+    return SimulatedCluster(kernel, shape, (), may_evict_early=may_evict_early)

@@ -144,6 +144,7 @@ class _Gate:
         self._program, self._node, self._channel = program, node, channel
         self.is_ready, self.is_down = channel.is_ready, channel.is_down
         self.connected, self.close = channel.connected, channel.close
+        self.shorten_backoff = channel.shorten_backoff
 
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         if self._program.holds(self._node, request):

@@ -422,6 +422,10 @@ class Dispatcher:
 
         This includes queues that are waiting for their backoff to end.
         """
+        for leader in leaders.values():
+            # A node that has restarted leads again long before the backoff of its connection ends.
+            if (node := self.routing.nodes.get(leader)) is not None:
+                self.connections.shorten_backoff(node.address)
         for partition in self.health.learn_leaders(leaders):
             self.tickets.reconsider()
             for kind, outbox in self._outboxes.items():

@@ -100,6 +100,10 @@ class DirectChannel:
         """Lets the next connections report and use the node's delay."""
         self._dialer.peer_delay = delay
 
+    def shorten_backoff(self) -> None:
+        """Allows the next connection attempt sooner, as `Dialer.shorten_backoff` does."""
+        self._dialer.shorten_backoff()
+
     def _report_silence(self, connection: ClientConnection) -> None:
         before = connection.signs_of_life
         self.on_silence(lambda: connection.signs_of_life == before)
@@ -241,6 +245,11 @@ class ChannelAdapter:
         """Works like `DirectChannel.set_peer_delay`, if the channel can."""
         if hasattr(self._channel, "set_peer_delay"):
             self._channel.set_peer_delay(delay)
+
+    def shorten_backoff(self) -> None:
+        """Works like `DirectChannel.shorten_backoff`, if the channel can."""
+        if hasattr(self._channel, "shorten_backoff"):
+            self._channel.shorten_backoff()
 
     def peer_address(self) -> None:
         """Returns None, so that no socket bypasses the channel."""

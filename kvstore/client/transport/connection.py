@@ -435,6 +435,11 @@ class ConnectionPool:
         connection = self._by_address.get(address)
         return connection is not None and connection.is_down()
 
+    def shorten_backoff(self, address: str) -> None:
+        """Allows the next attempt to connect to `address` sooner, if the last one has failed."""
+        if (connection := self._by_address.get(address)) is not None:
+            connection._direct.channel.shorten_backoff()
+
     def ready_addresses(self) -> set[str]:
         """Returns the addresses that have an open connection. Does not ask the failure detector,
         because a node would then begin to monitor them."""

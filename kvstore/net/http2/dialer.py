@@ -65,6 +65,7 @@ class Dialer:
         self._retiring: dict[ClientConnection, None] = {}
         self._failures = 0
         self._retry_s = 0.0
+        self._earliest_retry_s = 0.0
         self._is_closed = False
         self.is_handshaking = False
         """Whether TCP has connected, and the handshakes of TLS and HTTP/2 are under way."""
@@ -85,6 +86,11 @@ class Dialer:
         if not self._failures or self._connecting is not None:
             return False
         return asyncio.get_running_loop().time() < self._retry_s
+
+    def shorten_backoff(self) -> None:
+        """Cuts the backoff to `backoff_s_min`, or to the duration of the failed attempt if that
+        was longer. Call this on a sign that the peer is back."""
+        self._retry_s = min(self._retry_s, self._earliest_retry_s)
 
     def start(self) -> None:
         """Starts a connection attempt, unless one is running or the backoff has not ended."""
@@ -143,10 +149,11 @@ class Dialer:
         return await self._open(timeout_s, identities=self.identities(), on_accepted=on_accepted)
 
     async def _dial(self) -> None:
+        began_s = asyncio.get_running_loop().time()
         try:
             connection = await self._connect(partial(setattr, self, "is_handshaking", True))
         except CONNECT_ERRORS as problem:
-            self._record_failure(str(problem))
+            self._record_failure(str(problem), began_s)
             self.cause = type(problem)
         else:
             self._retire()
@@ -193,12 +200,13 @@ class Dialer:
         if connection.signs_of_life == signs_of_life:
             connection.disconnect("the peer answers on new connections only", abort=True)
 
-    def _record_failure(self, problem: str) -> None:
+    def _record_failure(self, problem: str, began_s: float) -> None:
         self.problem = f"cannot connect to {self._address}: {problem}"
         self._failures += 1
         wait_s = self._backoff_s_min * 2.0 ** min(self._failures - 1, 16)
-        loop = asyncio.get_running_loop()
-        self._retry_s = loop.time() + min(wait_s, self._backoff_s_max)
+        now_s = asyncio.get_running_loop().time()
+        self._retry_s = now_s + min(wait_s, self._backoff_s_max)
+        self._earliest_retry_s = now_s + max(self._backoff_s_min, now_s - began_s)
 
     def _retire(self) -> None:
         """Retires the current connection: it takes no new calls, but the calls in flight finish."""

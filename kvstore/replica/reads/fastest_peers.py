@@ -2,7 +2,7 @@
 
 Reads wait for the responses, and each request costs its peer CPU time. So the node asks the peers
 that usually respond fastest. It asks all peers occasionally, to measure their latency, and whenever
-a chosen peer is late.
+a chosen peer is late or says that it is unfit to lead, as it does before a graceful stop.
 
 If a chosen peer dies, the next heartbeat, which goes to all peers, confirms the waiting reads.
 """
@@ -57,7 +57,11 @@ class FastestPeers:
         if len(voters) < enough:
             return peers
         voters.sort(key=self._rank)
-        chosen = self._chosen[configuration.voters] = voters[:enough]
+        chosen = voters[:enough]
+        for peer in chosen:
+            if not self._contacts.is_fit_to_lead(replica_of(peer)):
+                return peers
+        self._chosen[configuration.voters] = chosen
         return chosen
 
     def on_requests_sent(self, nodes: Sequence[ReplicaId]) -> None:

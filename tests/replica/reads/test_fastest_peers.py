@@ -78,6 +78,15 @@ def test_all_peers_are_chosen_while_one_does_not_respond() -> None:
     )
 
 
+def test_all_peers_are_chosen_while_the_fastest_may_be_about_to_stop() -> None:
+    asking = PeerChoiceHarness(1, 2, 3)
+    asking.run_check()
+    asking.contacts.record_unfit(ReplicaId(1), accepts_entries=True, for_ticks=9)
+    assert asking.run_check() == [3]
+    asking.contacts.record_unfit(ReplicaId(3), accepts_entries=True, for_ticks=9)
+    assert asking.run_check() == [1, 3]
+
+
 def test_silent_peers_are_not_chosen_while_others_suffice() -> None:
     asking = PeerChoiceHarness(1, 2, 3)
     asking.run_check()

@@ -13,6 +13,7 @@ import structlog
 
 from kvstore.client.admin.access import UserManager
 from kvstore.cluster.ids import META_GROUP
+from kvstore.cluster.levels import LEVEL
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
@@ -163,12 +164,15 @@ def _collecting(audit_log: list[dict[str, Any]]) -> Iterator[None]:
 
 
 @contextmanager
-def a_site(*, seed: int = 1, nodes: int = 3, **settings: object) -> Iterator[Site]:
+def a_site(
+    *, seed: int = 1, nodes: int = 3, level: int = LEVEL, **settings: object
+) -> Iterator[Site]:
     kernel = Kernel(seed, RunTrace())
     site = Site(kernel, nodes, **settings)
     with deferred_gc(), _collecting(site.audit_log):
         try:
             for node in site.cluster.machines.values():
+                node.level = level
                 node.start()
             site.wait(4.0)
             yield site

@@ -78,12 +78,18 @@ class SimulatedChannel:
         self._changed: asyncio.Future[None] | None = None
         self._attempt = 0
         self._backoff_s = _BACKOFF_S_MIN
+        self._began_s = self._earliest_retry_s = 0.0
 
     # Channel
 
     def set_peer_delay(self, delay: PeerDelay) -> None:
         """Lets the next connections report and use the node's delay."""
         self._peer_delay = delay
+
+    def shorten_backoff(self) -> None:
+        """Ends the backoff if `Dialer.shorten_backoff` would."""
+        if self._state is _ChannelState.FAILED and self._loop.time() >= self._earliest_retry_s:
+            self._set_state(_ChannelState.IDLE)
 
     def is_ready(self) -> bool:
         """Returns whether the channel is connected, and starts connecting if it is idle."""
@@ -133,7 +139,7 @@ class SimulatedChannel:
 
     def _connect(self) -> None:
         self._attempt += 1
-        attempt = self._attempt
+        attempt, self._began_s = self._attempt, self._loop.time()
         self._target = self._directory.machine_at(self._address)
         self._set_state(_ChannelState.CONNECTING)
         self._dial(partial(self._establish, attempt), partial(self._on_connect_failed, attempt))
@@ -243,10 +249,12 @@ class SimulatedChannel:
             self._set_state(_ChannelState.FAILED)
             delay_s = self._backoff_s * self._random.uniform(0.8, 1.2)
             self._backoff_s = min(2 * self._backoff_s, _BACKOFF_S_MAX)
-            self._loop.call_later(delay_s, self._retry)
+            self._loop.call_later(delay_s, self._retry, attempt)
+            now_s = self._loop.time()
+            self._earliest_retry_s = now_s + max(_BACKOFF_S_MIN, now_s - self._began_s)
 
-    def _retry(self) -> None:
-        if self._state is _ChannelState.FAILED:
+    def _retry(self, attempt: int) -> None:
+        if self._attempt == attempt and self._state is _ChannelState.FAILED:
             self._connect()
 
     def _on_closed(self) -> None:

@@ -191,6 +191,7 @@ class SimulatedServer:
         self.on_activity: Callable[[], None] = lambda: None
         self._accepts = CallLimiter(ACCEPTS_PER_TURN)
         self.is_open = False
+        self._is_in_grace = False
         self.is_serving = False
 
     # Server
@@ -216,10 +217,12 @@ class SimulatedServer:
             announce(delay_ms)
 
     async def stop(self, grace_s: float | None) -> None:
-        """Refuses new calls, waits up to `grace_s` for running ones, and cancels the rest."""
-        self.is_open = False
+        """Refuses new calls, waits up to `grace_s` for running ones, and cancels the rest. The
+        open streams of peers deliver their batches until then, as on a real node."""
+        self.is_open, self._is_in_grace = False, True
         if grace_s is not None and self._calls:
             await asyncio.wait(list(self._calls.values()), timeout=grace_s)
+        self._is_in_grace = False
         for task in list(self._calls.values()):
             task.cancel()
         for context in self._streams.values():
@@ -329,9 +332,9 @@ class SimulatedServer:
 
         Must be called on this server's loop.
         """
-        if not self.is_open:
-            return CallFailed(Code.UNAVAILABLE, "the server is stopping")
         known = self._streams.get(key)
+        if not self.is_open and (known is None or not self._is_in_grace):
+            return CallFailed(Code.UNAVAILABLE, "the server is stopping")
         if known is None:
             handler = self._methods[method]
             known = self._streams[key] = PeerStreamContext(self.loop, key[0], handler.decode)

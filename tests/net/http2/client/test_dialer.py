@@ -104,6 +104,20 @@ async def test_the_backoff_grows_up_to_a_limit() -> None:
     await dialer.close()
 
 
+@pytest.mark.parametrize(("took_s", "is_down"), [(0.001, False), (30, True)])
+async def test_a_shortened_backoff_lasts_as_long_as_the_failed_attempt(
+    took_s: float, is_down: bool
+) -> None:
+    dialer = dialer_to("127.0.0.1:1", backoff_s_min=0.001, backoff_s_max=60)
+    for _ in range(20):
+        dialer._record_failure("refused", asyncio.get_running_loop().time() - took_s)
+    await asyncio.sleep(0.01)
+    assert dialer.is_down
+    dialer.shorten_backoff()
+    await until(lambda: dialer.is_down == is_down)
+    await dialer.close()
+
+
 @pytest.mark.parametrize(
     "address", ["127.0.0.1:99999", "127.0.0.1:port", "nowhere", "127.0.0.1:-1", "a..b:1"]
 )

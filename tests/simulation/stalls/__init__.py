@@ -1,0 +1,1 @@
+"""What callers notice of planned operations, in virtual time."""
