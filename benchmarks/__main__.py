@@ -39,6 +39,7 @@ BENCHMARKS: Final = {
     "slow-node": ("slow_node", "the throughput beside a node that is short of CPU"),
     "snapshots": ("snapshots", "the cost of snapshots of the whole cluster for writers"),
     "soak": ("soak", "growth of memory, files or latency over half an hour"),
+    "stalls": ("stalls.run", "the longest call during a restart and other operations, beside etcd"),
     "sustained": ("large.sustained", "half an hour of random puts on ten million keys"),
     "traces": ("traces", "the cost of traces, by the share of sampled requests"),
     "transactions": ("transactions", "the cost of transactions over several partitions"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import subprocess
 import time
 import urllib.error
@@ -50,6 +51,7 @@ class EtcdCluster:
         self._folder = folder
         self._nodes = nodes
         self._processes: list[subprocess.Popen[bytes]] = []
+        self._lines: dict[str, Sequence[str]] = {}
         self.addresses: list[str] = []
 
     @property
@@ -77,6 +79,17 @@ class EtcdCluster:
         self._processes.clear()
         self.__enter__()
 
+    def send_signal(self, position: int, number: signal.Signals) -> None:
+        """Signals the node at `position`. After SIGTERM or SIGKILL, waits until it has exited."""
+        self._processes[position].send_signal(number)
+        if number in (signal.SIGTERM, signal.SIGKILL):
+            self._processes[position].wait()
+
+    def start(self, position: int) -> None:
+        """Starts the node at `position` again, and waits until all nodes are healthy."""
+        self._processes[position] = self._launch(*list(self._lines.items())[position])
+        self._wait_ready()
+
     def __enter__(self) -> Self:
         ports = self._ports = self._ports or free_ports(_HOST, 2 * self._nodes)
         addresses = [f"{host}:{port}" for host, port in zip(cycle(self._hosts), ports)]
@@ -97,16 +110,7 @@ class EtcdCluster:
                 *("--log-level", "error", "--quota-backend-bytes", str(_QUOTA_BYTES)),
                 *self._flags,
             ]
-            with (self._folder / f"{name}.log").open("wb") as log:
-                self._processes.append(
-                    subprocess.Popen(
-                        line,
-                        stdin=subprocess.DEVNULL,
-                        stdout=log,
-                        stderr=log,
-                        start_new_session=True,
-                    )
-                )
+            self._processes.append(self._launch(name, line))
         self.addresses = clients
         try:
             self._wait_ready()
@@ -122,6 +126,13 @@ class EtcdCluster:
         traceback: TracebackType | None,
     ) -> None:
         self._end()
+
+    def _launch(self, name: str, line: Sequence[str]) -> subprocess.Popen[bytes]:
+        self._lines[name] = line
+        with (self._folder / f"{name}.log").open("ab") as log:
+            return subprocess.Popen(
+                line, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
 
     def _wait_ready(self) -> None:
         deadline_s = time.monotonic() + _READY_TIMEOUT_S

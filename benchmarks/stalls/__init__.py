@@ -1,0 +1,1 @@
+"""The longest call during planned operations and crashes, beside etcd."""
