@@ -19,6 +19,7 @@ FAILS, PRINTS_MORE = "fails", "prints more"
 REASONS = {
     ("node remove extra-{round} --dead", FAILS): "after a typo, the dead node would keep its vote",
     ("bench put", PRINTS_MORE): "it names the keys that it overwrites",
+    ("restore nightly.backup --missing-in", PRINTS_MORE): "it shows its plan before it writes",
     ("undo", PRINTS_MORE): "in every release, its advice depends on the times of the writes",
 }
 """Why a line with this beginning may now fail, or print more lines to standard error."""
