@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
-from math import inf
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, NodeId, partition_of, replica_of
@@ -35,13 +34,10 @@ class QuorumReports:
         for response in responses:
             for replica in response.replicas:
                 self._replicas.setdefault(replica.group_id, {})[response.replica_id] = replica
-        # Peers refuse a restarted node until its last process has been silent for an election
-        # timeout. Until then, a leader still counts the last process as caught up.
-        uptime_s = {each.node_id: each.uptime_s for each in responses}
         self._cut_links = frozenset(
             frozenset((link.sender, link.receiver))
             for link in links
-            if link.fault not in _PASSABLE_FAULTS or link.silent_s > uptime_s.get(link.sender, inf)
+            if link.fault not in _PASSABLE_FAULTS
         )
         self._replication_factor = next(
             filter(None, (each.shape.replication_factor for each in responses)),

@@ -34,6 +34,10 @@ def settle(site: Site) -> None:
     site.until(is_settled)
 
 
+def may_stop(site: Site, node: SimulatedNode) -> bool:
+    return site.operator.run(StopCheck((node.name,)).ask(site.operator.kv)).is_ok
+
+
 def _stop(site: Site, node: SimulatedNode) -> None:
     node.stop()
     site.until(lambda: node.state is MachineState.DOWN)
@@ -56,7 +60,7 @@ def rolling_restart(site: Site, _callers: Callers) -> None:
     """Stops each node as soon as `kvstore node ok-to-stop` allows it."""
     random = site.cluster.kernel.random("restarts")
     for node in site.cluster.nodes:
-        while not site.operator.run(StopCheck((node.name,)).ask(site.operator.kv)).is_ok:
+        while not may_stop(site, node):
             site.wait(0.05)
         _restart(site, node, random.uniform(0.2, 1.5))
     settle(site)

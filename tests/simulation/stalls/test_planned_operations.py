@@ -18,6 +18,7 @@ CALL_S_MAX = 0.15
 that was under way in a handover, may wait for one heartbeat of 0.1 s."""
 STOP_S_MAX = 0.05
 
+LONG_TIMERS = {"election_timeout_ms_min": 2500, "election_timeout_ms_max": 9000}
 LAYOUTS = list(product((3, 5), ("", "leases"), ("busy", "quiet")))
 
 
@@ -66,12 +67,48 @@ def test_a_stop_costs_a_few_round_trips(name):
         assert calls_over(STOP_S_MAX, callers) == {}
 
 
-def test_a_rolling_restart_is_faster_than_a_long_election_timeout():
-    """Peers refuse a new process until the last one has been silent for that timeout."""
-    timers = {"election_timeout_ms_min": 2500, "election_timeout_ms_max": 6000}
-    with a_used_site(1, **timers) as (site, callers):
-        operations.rolling_restart(site, callers)
+def test_a_restarted_node_gets_its_partitions_back_only_once_it_can_serve_them():
+    with a_used_site(0) as (site, callers):
+        node = site.leader(0)
+        node.stop()
+        site.wait(operations.BALANCING_S)
+        successor = site.leader(0).host
+        period = successor.config.election_ticks_max
+        site.until(lambda: successor.ticks % period == period - 2)  # it is about to balance
+        node.start()
+        site.wait(0.4)
+        assert site.leader(0) is not node
+        operations.settle(site)
         assert calls_over(CALL_S_MAX, callers) == {}
+
+
+def test_with_a_long_election_timeout_a_restarted_node_is_soon_a_successor_again():
+    with a_site(**LONG_TIMERS) as site:
+        first, second, third = site.cluster.nodes
+        site.leader(0)
+        for node in (first, second):
+            node.stop()
+            site.wait(2.7)
+            node.start()
+            site.wait(1.0)
+        third.stop()
+        site.wait(0.5)
+        leaders = [each for node in (first, second) for each in node.host.replicas.values()]
+        assert sum(each.is_leader for each in leaders) == len(first.host.replicas)
+
+
+def test_no_node_may_stop_while_the_peers_still_refuse_one_that_has_restarted():
+    """Peers refuse a new process until the last one has been silent for an election timeout."""
+    with a_site(**LONG_TIMERS) as site:
+        first, second, _ = site.cluster.nodes
+        assert operations.may_stop(site, first)
+        first.stop()
+        site.wait(0.4)
+        first.start()
+        site.wait(0.5)
+        assert not operations.may_stop(site, second)
+        site.wait(3.0)
+        assert operations.may_stop(site, second)
 
 
 def test_a_client_that_has_long_failed_to_reach_a_node_finds_it_once_it_leads():
