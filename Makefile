@@ -37,6 +37,8 @@ SOURCES := $(shell find cluster kvstore -name '*.py')
 RELEASE := 6ba6cf8c
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := "$(CURDIR)/$(RELEASED)/venv/bin/python"
+# Everyday scripts are also compared with this release: 0.13.0.
+BASELINE := build/released-728fc633
 # Selects among the tests of make test-upgrade, as pytest's -k does.
 UPGRADES ?=
 
@@ -284,18 +286,19 @@ test-wheel-built: $(COMPILED_READY)
 	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py tests/process/test_ipv6.py \
 		-m 'not nightly and not chaos' --numprocesses 2 --dist worksteal
 
-$(RELEASED)/.ready: $(VENV)/pyvenv.cfg
-	@git cat-file -e $(RELEASE) || { echo "commit $(RELEASE) is missing: git fetch --unshallow" >&2; exit 2; }
-	rm -rf $(RELEASED) && mkdir -p $(RELEASED)/source
-	git archive $(RELEASE) | tar -x -C $(RELEASED)/source
-	$(BIN)/python -m venv $(RELEASED)/venv
-	$(RELEASED_PYTHON) -m pip install --quiet $(RELEASED)/source
+build/released-%/.ready: $(VENV)/pyvenv.cfg
+	@git cat-file -e $* || { echo "commit $* is missing: git fetch --unshallow" >&2; exit 2; }
+	rm -rf $(@D) && mkdir -p $(@D)/source
+	git archive $* | tar -x -C $(@D)/source
+	$(BIN)/python -m venv $(@D)/venv
+	$(@D)/venv/bin/python -m pip install --quiet $(@D)/source
 	@touch $@
 
-test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an earlier release under load (8 minutes; RELEASE=)
-	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
+test-upgrade: $(READY_DEV) $(RELEASED)/.ready $(BASELINE)/.ready ## Test a rolling upgrade under load, and everyday scripts of earlier releases (9 minutes; RELEASE=)
+	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) \
+		KVSTORE_BASELINE_PYTHON="$(CURDIR)/$(BASELINE)/venv/bin/python" $(BIN)/python -m pytest \
 		tests/compat/test_rolling_upgrade.py tests/compat/test_downgrade.py \
-		tests/compat/test_shared_backup.py -m chaos -k '$(UPGRADES)'
+		tests/compat/test_shared_backup.py tests/compat/test_everyday_scripts.py -m chaos -k '$(UPGRADES)'
 
 test-installation: $(READY_DEV) ### Run the README's commands with the wheel, and with an installation from git (2 minutes)
 	$(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos
