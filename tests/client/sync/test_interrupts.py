@@ -336,10 +336,11 @@ def test_ctrl_c_does_not_wait_for_a_slow_release(
     lock, has_left, ends = kv.lock("nightly", ttl=3600), threading.Event(), []
 
     async def release_slowly(*_arguments: object, **_options: object) -> None:
-        await asyncio.to_thread(has_left.wait, 0.1 if waits else 60)
+        await asyncio.to_thread(has_left.wait, 0.1 if waits else 20)
         ends.append(has_left.is_set())
 
     monkeypatch.setattr(lock._lock, "_hand_over", release_slowly)
+    monkeypatch.setattr(lock._lock._client._core, "timeout_s", 3600.0)  # it would end a wrong wait
     with pytest.raises(error) if error else nullcontext(), hold(lock):
         if error:
             raise error
