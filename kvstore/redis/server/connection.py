@@ -207,13 +207,13 @@ class RedisConnection(asyncio.Protocol):
                     served = 0
                     continue
                 stream_ends = session.stream_ends
-                replies = await self._run(request)
+                calls, replies = await self._run(request)
                 if session.stream_ends is stream_ends:
                     session.stream_ends = None
                 session.is_pipelining = bool(self._parser)
                 if session.queued is None:
                     self._follows_others = len(replies) > 1 or self._has_more_input()
-                await self._send(replies)
+                await self._send(calls, replies)
                 if session.tracked is not None:
                     session.end_request()
                 served += 1
@@ -259,19 +259,23 @@ class RedisConnection(asyncio.Protocol):
                 raise ProtocolError("this is not an HTTP server") from None
             raise
 
-    async def _run(self, request: CommandCall | RedisError) -> list[Reply]:
+    async def _run(
+        self, request: CommandCall | RedisError
+    ) -> tuple[list[CommandCall], list[Reply]]:
+        """Runs `request` and the commands that share its transaction. Returns the commands that
+        have run, and the replies."""
         session, statistics = self._session, self._shared.statistics
         if isinstance(request, RedisError):
             self._refuse(request)
-            return [request]
+            return [], [request]
         is_blocking = CommandFlag.BLOCKING in request.command.flags
         if is_blocking and session.has_input_ended and session.queued is None:
             session.is_closing = True  # the client is gone, so a popped element would be lost
-            return []
+            return [], []
         is_stopping = self._shared.pops.is_stopped
         if is_stopping and self._is_pop(request):
             await self._wait_until_closed()
-            return []
+            return [], []
         calls = self._batch_pipelined(request) if self._parser and not is_stopping else [request]
         for call in calls:
             statistics.calls[call.command.name] += 1
@@ -298,7 +302,7 @@ class RedisConnection(asyncio.Protocol):
             session.is_closing = True
         self._running_since_s = session.abandoned_batch_s = math.inf
         self._record_duration(calls, is_blocking)
-        return replies
+        return calls, replies
 
     def _concern_subscribers(self, calls: list[CommandCall]) -> bool:
         login, queued = self._session.login, self._session.queued
@@ -347,9 +351,9 @@ class RedisConnection(asyncio.Protocol):
         if isinstance(reply, OutageReply):
             is_alone = not (follows_write or self._follows_others or self._has_more_input())
             return reply.as_loading() if is_alone else reply
-        is_write = CommandFlag.WRITE in command.flags or command.name in _SCRIPT_CALLS
         # A worker's blocking command that has timed out has written nothing.
-        if is_write and self._session.queued is None and CommandFlag.BLOCKING not in command.flags:
+        is_write = _is_write(call) and CommandFlag.BLOCKING not in command.flags
+        if is_write and self._session.queued is None:
             self._wrote_s = self._loop.time()
         return reply
 
@@ -382,13 +386,16 @@ class RedisConnection(asyncio.Protocol):
                 size += self._parser.request_bytes
         return calls
 
-    async def _send(self, replies: list[Reply]) -> None:
+    async def _send(self, calls: list[CommandCall], replies: list[Reply]) -> None:
         session = self._session
-        for reply in replies:
+        for position, reply in enumerate(replies):
             if not session.replies_to_skip or isinstance(reply, PushMessage):
                 session.write(session.encode(reply))
             if session.replies_to_skip:
                 session.replies_to_skip -= 1
+            tracked = session.tracked
+            if tracked and tracked.held and len(calls) > 1 and _is_write(calls[position]):
+                session.end_write(tracked, calls[position])
             if not self._may_write.is_set():
                 session.draining_bytes = session.transport.get_write_buffer_size()
                 await self._drain()
@@ -426,3 +433,7 @@ class RedisConnection(asyncio.Protocol):
         self._ignores_input = True
         self._count_input(0)
         self._resume_reading()
+
+
+def _is_write(call: CommandCall) -> bool:
+    return CommandFlag.WRITE in call.command.flags or call.command.name in _SCRIPT_CALLS

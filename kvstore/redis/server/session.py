@@ -174,6 +174,12 @@ class RedisSession:
             self.user.tracking.remove(self.tracker)
             self.tracker = None
 
+    def end_write(self, request: TrackedRequest, call: CommandCall) -> None:
+        """Tells client tracking that `call`, a write of the running pipeline, has replied."""
+        if request.tracker.options.redirect:
+            self.flush()  # the reply must leave before an invalidation on another connection
+        request.table.end_write(request, call.keys)
+
     def end_request(self) -> None:
         """Tells client tracking that the running request has replied."""
         request, self.tracked = self.tracked, None

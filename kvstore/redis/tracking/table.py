@@ -73,6 +73,8 @@ class TrackedRequest:
     """The stored keys that the request has committed."""
     held: list[Invalidation] = field(default_factory=list)
     """The invalidations that the request's own tracker gets after the reply."""
+    sent_early: set[bytes] = field(default_factory=set)
+    """The names in `held` that were sent after the reply of their own command of a pipeline."""
     is_overdue: bool = False
     """Whether the other trackers have been told of `written` before the reply."""
     has_replied: bool = False
@@ -201,11 +203,20 @@ class TrackingTable:
             if not request.tracker.options.prefixes:
                 self._track_reads(request)
 
+    def end_write(self, request: TrackedRequest, names: Iterable[bytes]) -> None:
+        """Sends the held invalidations of `names`. Call it right after the reply of a write in a
+        pipeline, because the client may read its cache before the other replies have arrived."""
+        for name in names:
+            if [name] in request.held:
+                request.sent_early.add(name)
+                self._send(request.tracker, [name])
+
     def _tell_own_tracker(self, request: TrackedRequest, overtaken: list[bytes]) -> None:
         told: set[bytes] = set()
         for names in request.held:
-            self._send(request.tracker, names)
-            told.update(names or ())
+            if not (names and request.sent_early.issuperset(names)):
+                self._send(request.tracker, names)
+                told.update(names or ())
         for name in map(self._name, overtaken):
             if name not in told:
                 self._send(request.tracker, [name])

@@ -34,6 +34,11 @@ async def test_a_retried_script_takes_effect_once(peer: Peer, kv: MemoryClient) 
     assert (kv.failures, await peer("GET undeclared")) == ([], b"1")
 
 
+async def test_a_script_may_use_the_name_that_valkey_gives_the_library(peer: Peer) -> None:
+    assert await peer("EVAL", "return server.call('incr', 'hits')", 0) == 1
+    assert await peer("EVAL", "return server == redis and redis.call('incr', 'hits')", 0) == 2
+
+
 async def test_undeclared_keys_are_isolated_across_gateways(
     gateway: RedisGateway, other_gateway: RedisGateway, peer: Peer
 ) -> None:

@@ -72,6 +72,27 @@ def test_every_kind_of_change_invalidates_once(stage):
     assert client.invalidated() == ["a"]
 
 
+@pytest.mark.parametrize(
+    ("pipeline", "arrivals"),
+    [
+        (("SET a 2", "GET page", "GET page"), ["OK", ["a"], "x", "x"]),
+        (("GET page", "SET a 2", "SET b 2", "GET page"), ["x", "OK", ["a"], "OK", "x"]),
+        (("SET a 2", "GET page", "SET a 3"), ["OK", ["a"], "x", "OK", ["a"]]),
+        (("SET a 2", "GET a"), ["OK", ["a"], "2", ["a"]]),
+    ],
+)
+def test_an_own_write_in_a_pipeline_invalidates_right_after_its_reply(stage, pipeline, arrivals):
+    client = tracking(Gateway(stage), "", "MSET a 1 page x")
+    stage.wait(1.0)
+    client.ask("GET a")
+    client.invalidated()
+    arrived = []
+    client.connection.on_invalidation = arrived.append
+    client.connection.on_replies.extend([arrived.append] * len(pipeline))
+    client.ask(*pipeline)
+    assert arrived == arrivals
+
+
 def test_a_change_during_a_read_is_announced_after_its_reply(stage):
     gateway, other = Gateway(stage), Gateway(stage)
     client = tracking(gateway, "", "GET key")

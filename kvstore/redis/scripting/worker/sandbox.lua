@@ -173,6 +173,7 @@ local unbuilt = { redis = redis, cjson = { null = null }, cmsgpack = {}, bit = {
 
 setmetatable(globals, {
   __index = function(_, name)
+    if name == "server" then return globals.redis end -- Valkey's name for it
     if not unbuilt[name] then
       error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end
