@@ -11,13 +11,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvstore.backup.file_io import STDIO, errors_with_path, is_standard_output, is_stream
+from kvstore.cli.exits import ExitCode, exit_code_of
 from kvstore.cli.files.import_rules import IMPORT_RULES
 from kvstore.cli.ignored_options import CLIENT_OPTIONS, report_ignored, report_ignored_output
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.progress import progress
 from kvstore.console.printing import counted, print_message, reporting_applied_write
-from kvstore.errors import ConfigurationError, KVStoreError, PermissionDenied, Unauthenticated
+from kvstore.errors import ConfigurationError, KVStoreError
 
 if TYPE_CHECKING:
     from kvstore.datatools.files.row_layout import FileLayout
@@ -41,7 +42,8 @@ def add_import(parser: Parser) -> None:
 
     If several rows have the same key, the last one wins. The first wrong row ends the import with
     exit code 2. The message names its line and says what to do. All rows before it are stored. You
-    can repeat an import: it puts the same values again.
+    can repeat an import: it puts the same values again. If the cluster refuses a row after earlier
+    ones, such as a value that is too large, the exit code is 4.
 
     If FILE is a redis:// or rediss:// URL, the command copies that running Redis or Valkey for
     kvstore redis to serve. REDISCLI_AUTH may hold the password. Another run copies only what
@@ -113,7 +115,8 @@ def add_export(parser: Parser) -> None:
     With --key but no --value, each value must be a JSON object. Its fields become the row, together
     with those fields of the --key template that the object lacks. CSV and TSV get a column for each
     field that occurs. If you import such a file again, numbers come back as text, and missing
-    fields as empty text.
+    fields as empty text. An import takes a field ttl_ms for the key's TTL, so the export warns if a
+    value has such a field.
 
     In CSV and TSV, bytes that are not UTF-8 appear as {"base64": "…"}. A file without a header
     holds no TTLs. --spreadsheet puts an apostrophe before each cell that begins with =, +, - or @,
@@ -149,7 +152,7 @@ def _add_layout(parser: Parser, formats: tuple[str, ...]) -> None:
     add("--key FIELD", "The field of the key, or text with fields in braces: 'user/{id}'.")
     add("--value FIELD", "The field of the value. [default: with --key, the whole row]")
     add("--encoding NAME", "Such as windows-1252, or utf-8-sig for Excel. [default: utf-8]")
-    add("--delimiter C", "The character between cells, such as ';'.")
+    add("--delimiter C", r"The character between cells, such as ';', or '\t' for a tab.")
     add(f"--format {'|'.join(formats)}", "If the suffix of FILE does not say.", choices=formats)
     parser.add_argument(
         "--no-header",
@@ -168,7 +171,7 @@ def _layout(args: Namespace) -> FileLayout:
         key=args.key,
         value=args.value,
         encoding=args.encoding,
-        delimiter=args.delimiter,
+        delimiter="\t" if args.delimiter == r"\t" else args.delimiter,
         header=args.header,
         quotes=args.quotes,
         spreadsheet=args.spreadsheet,
@@ -244,12 +247,14 @@ def _import_file(options: Options, args: Namespace) -> None:
             try:
                 options.run_transfer(importer.run)
             except (KVStoreError, OSError, KeyboardInterrupt) as problem:
-                if importer.done:
-                    print_message(
-                        f"{counted(importer.done, 'records')} had been put when the import ended"
-                    )
-                    if isinstance(problem, PermissionDenied | Unauthenticated):
-                        raise after_earlier_steps(problem, "the import is incomplete") from problem
+                if not importer.done:
+                    raise
+                print_message(
+                    f"{counted(importer.done, 'records')} had been put when the import ended"
+                )
+                # The exit code of a refusal would say that nothing was applied.
+                if isinstance(problem, KVStoreError) and exit_code_of(problem) is ExitCode.REFUSED:
+                    raise after_earlier_steps(problem, "the import is incomplete") from problem
                 raise
     took, seconds = describe_speed(importer.done, time.monotonic() - started_s)
     line = f"imported {counted(importer.done, 'records')} {took}"

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output, write_rows
 from kvstore.cli.parser import Parser, bounded, duration, integer, number
 from kvstore.cli.progress import progress
@@ -38,6 +39,8 @@ def add_put(parser: Parser) -> None:
       kvstore bench put
       kvstore bench put --callers 1024 --seconds 30 --value-bytes 1KiB --output json
       kvstore bench put --rate 2000 --plot put.svg
+
+    Every benchmark exits with code 1 if all of its operations have failed.
 
     JSON: {"workload", "processes", "callers", "rate", "seconds", "operations",
     "operations_per_second", "failures", "overdue", "p50_ms", "p90_ms", "p99_ms", "p99.9_ms",
@@ -163,7 +166,7 @@ def _add_load_options(
 # --- the load
 
 
-def _bench(options: Options, args: Namespace) -> None:
+def _bench(options: Options, args: Namespace) -> int:
     from kvstore.proof.bench import workloads  # noqa: PLC0415 - not for --help
     from kvstore.proof.bench.load import LoadPlan  # noqa: PLC0415
 
@@ -188,12 +191,14 @@ def _bench(options: Options, args: Namespace) -> None:
     outcome = options.run(lambda client: _run_load(options, client, plan))
     for kind, count in outcome.failures.items():
         print_message(f"{count} operations failed with {kind}")
+    has_failed = bool(outcome.failures) and not outcome.operations
     try:
-        with reporting_applied_write():
+        with reporting_applied_write(is_success=not has_failed):
             _report(options.output, plan, outcome)
     finally:
         if args.plot is not None:
             _draw(args.plot, plan, outcome)
+    return ExitCode.NO if has_failed else ExitCode.DONE
 
 
 def _draw(file: Path, plan: LoadPlan, outcome: LoadResult) -> None:

@@ -9,6 +9,7 @@ import time
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -47,7 +48,7 @@ def add_verify(parser: Parser) -> None:
     exit codes:
       0  fine                       2  HISTORY cannot be read or judged
       1  a promise is broken        7  undecided: no time left, a search too large,
-      3  the run ended in trouble      or a run without its final reads
+      3  the run ended in trouble      no successful call, or a run without its final reads
 
     examples:
       kvstore verify history.jsonl
@@ -205,7 +206,21 @@ def _judge(history: History, timeout_s: float, bank_total: int | None) -> tuple[
         progress(total, label="judging") as advance,
     ):
         judgement = judge(history, limits, bank_total=bank_total, progress=advance)
+    if total and not any(each.is_ok for each in history.operations):
+        judgement = _without_evidence(judgement)
     return judgement, bool(interrupts)
+
+
+def _without_evidence(judgement: Judgement) -> Judgement:
+    """Returns the judgement of a history without a successful call, which can break no promise."""
+    from kvstore.proof.judge.judgement import Undecided  # noqa: PLC0415 - not for --help
+
+    return replace(
+        judgement,
+        guarantees=tuple(replace(each, undecided=each.objects) for each in judgement.guarantees),
+        undecided=(Undecided(None, "no call has succeeded"), *judgement.undecided),
+        undecided_objects=judgement.undecided_objects + 1,
+    )
 
 
 def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tuple[ReportData, bool]:

@@ -44,11 +44,13 @@ def add_mirror(parser: Parser) -> None:
     The mirror also exits with code 5 if the target was promoted, and with code 6 if a promotion
     takes over while it runs. --verify compares the values, and whether each key has a TTL.
 
-    The mirror waits while either cluster is unreachable, or while the source is itself a standby
-    with half of a change. It compares all keys after a recovery of the target. It needs --overwrite
-    if the target was promoted, has keys of another origin, or is a standby for a longer prefix, and
-    if the source is a new cluster. It always refuses if the source is a standby of the target, or
-    if the target is a standby for a shorter prefix.
+    At its start, the mirror exits with code 3 if it cannot reach either cluster. Later it waits
+    while a cluster is unreachable, or while the source is itself a standby with half of a change.
+
+    The mirror compares all keys after a recovery of the target. It needs --overwrite if the target
+    was promoted, has keys of another origin, or is a standby for a longer prefix, and if the source
+    is a new cluster. It always refuses if the source is a standby of the target, or if the target
+    is a standby for a shorter prefix.
 
     About once a second, if a key has changed, the mirror takes a snapshot of the source, which
     briefly pauses all writes there. So the whole mirror waits while any partition of the source has

@@ -28,6 +28,7 @@ ROW_CHARACTERS_MAX: Final = 34 << 20
 """The size limit of a row. It fits a 16 MiB value of double quotes, with key and framing."""
 _DELIMITED_SHARE: Final = 0.75
 """A character in this share of the rows may be the delimiter: the other rows may be mistyped."""
+_COMMENT_HINT: Final = "if this line is a comment, remove the comments first, as with grep -v '^#'"
 _SEP_DIRECTIVE: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
 """A first line that tells Excel the delimiter."""
 _QUOTED: Final = re.compile(r'(?<![^\t,;|\r\n ])(?:"[^"]*+"?)++|"[^"\r\n]*+"')
@@ -69,6 +70,8 @@ def csv_rows(
 
 def _width_advice(row: list[str], columns: int, layout: FileLayout, mapper: RowMapper) -> str:
     """Says what to do about a row with more or fewer cells than `columns`."""
+    if row[0].startswith("#"):
+        return _COMMENT_HINT
     hint = "put a cell that holds the delimiter or a line break in double quotes"
     if layout.quotes is False:
         hint = "with --no-quotes, no cell can hold the delimiter or a line break"
@@ -250,7 +253,8 @@ def _detect_delimiter(
     found = [each for each in in_first if sum(each in row for row in whole) >= enough] or in_first
     if len(found) > 1 and found[0] != "\t":
         choices = " or ".join(f"--delimiter '{each}'" for each in found)
-        raise LineError(line, f"several characters may be the delimiter: give {choices}")
+        hint = f"; {_COMMENT_HINT}" * rows[0].startswith("#")
+        raise LineError(line, f"several characters may be the delimiter: give {choices}{hint}")
     if len(in_first) > 1 and found != ["\t"] and not layout.header:
         warn(
             f"several characters may be the delimiter; if it is not {found[0]!r}, give --delimiter"
@@ -276,7 +280,9 @@ def _column_names(row: list[str], line: int, mapper: RowMapper) -> list[str]:
         mapper.to_entry(dict.fromkeys(names + nested, "1"))
     except ValueError as problem:
         hint = "give --no-header if this line holds data, or delete it if it is a title"
-        if len(names) == 1:
+        if row[0].startswith("#"):
+            hint = _COMMENT_HINT
+        elif len(names) == 1:
             hint += "; if it has several columns, name their delimiter with --delimiter"
         raise LineError(line, f"{problem}; {hint}") from problem
     return names

@@ -139,6 +139,8 @@ class RowMapper:
         """The field that holds the value; None if the value is the whole row."""
         self._parts: Final = _parse_key_template(self._key)
         self._pattern: Final = _key_pattern(self._parts)
+        self.key_with_ttl_field = b""
+        """A key whose exported row has had a field of its own with the name of the TTL's."""
 
     @property
     def key_fields(self) -> list[str]:
@@ -218,6 +220,8 @@ class RowMapper:
                 f"--key {self._key} gives another key for its row; name other fields, or select"
                 " other keys by --prefix"
             )
+        if TTL_FIELD in fields:
+            self.key_with_ttl_field = key
         if ttl_ms:
             fields[TTL_FIELD] = ttl_ms
         return fields

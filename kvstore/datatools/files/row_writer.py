@@ -20,6 +20,7 @@ from kvstore.datatools.files.row_json import dump_json, parse_json
 from kvstore.datatools.files.row_layout import (
     BASE64_PREFIX,
     COLUMNS_MAX,
+    TTL_FIELD,
     FileFormat,
     FileLayout,
     RowMapper,
@@ -63,6 +64,12 @@ def row_writer(path: Path, layout: FileLayout = _NATIVE) -> Iterator[RowWriter |
             yield writer
             writer.finish()
         file.flush()  # before success is reported
+    if mapper.key_with_ttl_field:
+        print_message(
+            f"this file does not read back as it was: the field {TTL_FIELD} stands for a key's TTL,"
+            f" but rows such as that of {shortened(mapper.key_with_ttl_field)} have their own."
+            " To keep the values whole, add --value value"
+        )
     if isinstance(writer, RowWriter) and writer.formulas:
         print_message(
             f"a spreadsheet may evaluate {writer.formulas} of the cells as formulas; --spreadsheet"

@@ -155,7 +155,13 @@ class SettingsFields(BaseModel):
         description="Largest value, up to 16MiB. After the first start, use `kvstore configure`.",
     )
 
-    tick_ms: int = Field(50, ge=5, le=1000, description="Resolution of all timers.")
+    tick_ms: int = Field(
+        50,
+        ge=5,
+        le=1000,
+        description="Resolution of the timers. Also scales the many times that a node counts in "
+        "ticks, such as how long a consistent scan may pause, so keep the default.",
+    )
     heartbeat_ms: int = Field(
         100, ge=5, le=60_000, description="Interval of a leader's heartbeats; at least a tick."
     )

@@ -204,14 +204,17 @@ class LoadRunner:
 
 
 async def preload_keys(client: AsyncClient, plan: LoadPlan) -> None:
-    """Puts every key of `plan`, so that reads find them. Errors of the puts propagate."""
-    value = plan.values()[0]
+    """Puts every key of `plan`, so that reads find them. Raises the first error of a put."""
+    random = Random(plan.seed ^ _VALUES_SEED)  # a node would compress equal values
     numbers = iter(range(plan.keys))
 
     async def call() -> None:
         for number in numbers:
-            await client.put(key_of(number), value)
+            await client.put(key_of(number), random.randbytes(plan.value_bytes))
 
-    async with asyncio.TaskGroup() as group:
-        for _ in range(min(plan.keys, LOADERS_MAX)):
-            group.create_task(call())
+    try:
+        async with asyncio.TaskGroup() as group:
+            for _ in range(min(plan.keys, LOADERS_MAX)):
+                group.create_task(call())
+    except ExceptionGroup as failed:
+        raise failed.exceptions[0] from None

@@ -157,7 +157,7 @@ async def _run_client() -> None:
     plan = plan_from_json(message)
     tls = files and Tls(**files)
     async with AsyncClient(endpoints, timeout_s=timeout_s, tls=tls, token=token) as client:
-        await client.get(b"bench")  # connects, and learns the map
+        await client.cluster_map()  # connects, and needs no right to any key
         _print_message({"ready": True})
         if await asyncio.to_thread(sys.stdin.readline) != "go\n":
             return  # the parent is gone

@@ -293,6 +293,22 @@ def test_bench_reports_consistent_figures_for_each_workload(
     assert "issued" in at_cluster("bench", "put", *short[:-1], "table").out.decode()
 
 
+def test_bench_loads_another_value_into_each_key(at_cluster: Command) -> None:
+    at_cluster("bench", "get", "--keys=20", "--callers=1", "--seconds=0.1", "--warm-up=0")
+    assert len({at_cluster("get", f"bench/{number:08}").out for number in range(20)}) == 20
+
+
+@pytest.mark.parametrize(("name", "code", "said"), [("get", 5, "limit"), ("put", 1, "failed with")])
+def test_bench_fails_without_a_traceback_if_all_its_puts_fail(
+    at_cluster: Command, name: str, code: int, said: str
+) -> None:
+    load = "--value-bytes=2MiB", "--keys=2", "--callers=1", "--rate=50", "--seconds=0.3"
+    finished = at_cluster("bench", name, *load, "--warm-up=0")
+    assert finished.code == code
+    assert said in finished.err
+    assert all(line.startswith("kvstore: ") for line in finished.err.splitlines())
+
+
 def test_keys_survive_the_death_of_their_leader(at_cluster: Command, cluster: LocalCluster) -> None:
     wait_for_status(at_cluster, is_healthy)
     at_cluster("put", "death/key", "before")

@@ -90,3 +90,10 @@ def test_naming_the_fields_does_not_drop_ttls_silently(tmp_path, capsys, text):
 
 def test_a_rate_of_one_is_singular():
     assert describe_speed(1, 0.9)[0] == "in 0.9 s (1 record/s)"
+
+
+@pytest.mark.parametrize("comment", ["# prices", "# prices, in euros; from May"])
+@pytest.mark.parametrize("options", [{}, {"header": False, "delimiter": "|"}])
+def test_a_leading_comment_gets_advice_on_comments(tmp_path, comment, options):
+    text = f"{comment}\nkey|value\na|1\n"
+    assert refusal(tmp_path / "a.csv", text, **options).endswith("as with grep -v '^#'")

@@ -114,7 +114,7 @@ def test_an_oversized_key_is_reported_truncated_with_its_line(
     lines = [{"key": "long/a", "value": "1"}, {"key": "k" * 5_000_000, "value": "1"}]
     file.write_text("".join(json.dumps(each) + "\n" for each in lines))
     finished = at_cluster("import", str(file))
-    assert finished.code == 5
+    assert finished.code == 4, "the row before it was stored"
     assert f"{file}, line 2, key kkk" in finished.err
     assert "key has 5000000 bytes; the limit is 1 to 4096" in finished.err
     assert len(finished.err) < 1000
@@ -213,3 +213,38 @@ def test_an_import_that_fails_leaves_nothing_for_the_sweeper_to_act_on(
             file.write_text(f"{first}\n{rest}\n")
             assert at_cluster("import", str(file)).code == code
             assert kv.exists(entry) == kv.exists("half/0/root")
+
+
+def test_an_import_that_the_cluster_stops_halfway_does_not_exit_as_if_nothing_was_applied(
+    at_cluster: Command, tmp_path: Path
+) -> None:
+    file, large = tmp_path / "rows.csv", f"halfway/large,{'x' * (2 << 20)}\n"
+    file.write_text(f"key,value\n{large}")
+    assert at_cluster("import", str(file)).code == 5
+    file.write_text(f"key,value\nhalfway/small,1\n{large}")
+    finished = at_cluster("import", str(file))
+    assert finished.code == 4
+    assert "the import is incomplete" in finished.err
+    assert at_cluster("get", "halfway/small").out == b"1"
+
+
+def test_a_delimiter_may_be_written_as_backslash_t(at_cluster: Command, tmp_path: Path) -> None:
+    file = tmp_path / "rows.csv"
+    file.write_text("key\tvalue\ntabbed/a\t1,2\n")
+    assert at_cluster("import", str(file), "--delimiter", r"\t").code == 0
+    assert at_cluster("get", "tabbed/a").out == b"1,2"
+
+
+def test_an_export_warns_if_a_field_of_a_value_would_read_back_as_a_ttl(
+    at_cluster: Command, tmp_path: Path
+) -> None:
+    value = '{"id":"a","ttl_ms":5}'
+    at_cluster("put", "policy/a", value)
+    layout = str(tmp_path / "policies.jsonl"), "--key", "policy/{id}"
+    finished = at_cluster("export", *layout, "--prefix", "policy/")
+    assert finished.code == 0
+    assert finished.err.partition("does not read back")[2].count("add --value value") == 1
+    assert not at_cluster("export", *layout, "--prefix", "policy/", "--value", "value").err
+    at_cluster("delete", "policy/a")
+    assert at_cluster("import", *layout, "--value", "value").code == 0
+    assert at_cluster("get", "policy/a").out.decode() == value

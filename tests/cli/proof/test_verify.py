@@ -54,6 +54,14 @@ def test_a_linearizable_history_passes(command: Command, good: str) -> None:
     assert finished.err == ""
 
 
+def test_a_history_without_a_successful_call_is_undecided(command: Command, tmp_path: Path) -> None:
+    finished = command("verify", file_of(tmp_path, History(operations("0-? put a", "1-? put b"))))
+    assert finished.code == ExitCode.UNDECIDED
+    assert finished.out.startswith(b"undecided: 2 operations")
+    assert b"no call has succeeded" in finished.out
+    assert b"passed" not in finished.out
+
+
 def test_a_torn_last_line_is_skipped_and_reported(command: Command, good: str) -> None:
     content = Path(good).read_bytes()
     Path(good).write_bytes(content[:-20])

@@ -220,7 +220,7 @@ def test_tokens_authenticate_commands_and_are_not_in_logs_or_command_lines(
     monkeypatch.setenv("KVSTORE_ENDPOINTS", secure.endpoints)
     monkeypatch.setenv("KVSTORE_TLS_CA", str(secure.tls.ca))
     admin = ("--tls-cert", str(secure.tls.cert), "--tls-key", str(secure.tls.key))
-    keys = ("--read", "app/", "--write", "app/", "--read", "bench", "--write", "bench")
+    keys = ("--read", "app/", "--write", "app/", "--write", "bench/")
     for words in (
         ("role", "set", "app", *keys),
         ("user", "add", "bob"),
