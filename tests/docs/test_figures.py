@@ -8,9 +8,9 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 SPEED = (ROOT / "README.md").read_text().partition("\n## Speed\n")[2].partition("\n## ")[0]
-HEADLINE, EVERYDAY, SCALE_OUT = (
+HEADLINE, EVERYDAY, SCALE_OUT, STALLS = (
     (ROOT / f"benchmarks/results/{name}.md").read_text()
-    for name in ("etcd-headline", "etcd-everyday", "scale-out")
+    for name in ("etcd-headline", "etcd-everyday", "scale-out", "stalls")
 )
 ETCDS = [f"Throughput: each column ÷ etcd from {language}" for language in ("Python", "Go")]
 
@@ -47,9 +47,26 @@ def test_a_row_of_the_table_has_the_measured_figures(row, case):
     ]
 
 
-def test_the_text_has_the_share_of_a_core_and_no_other_figure():
+def stalls(operation):
+    """Returns the medians of an operation, with etcd's last."""
+    return [cell.partition(" ")[0] for cell in cells(STALLS, f"{operation} |")[1:]]
+
+
+def test_the_text_has_the_stalls_and_the_share_of_a_core_and_no_other_figure():
     text = "\n".join(line for line in SPEED.splitlines() if not line.startswith("|"))
-    assert re.findall(r"\d+(?:\.\d+)?%?", text) == [f"{float(setting(SCALE_OUT, 'share')):.0%}"]
+    assert re.findall(r"\d+(?:[.,]\d+)?%?", text) == [
+        *(stalls(operation)[column] for operation in ("stop", "kill") for column in (0, -1)),
+        f"{float(setting(SCALE_OUT, 'share')):.0%}",
+    ]
+
+
+def test_the_manual_repeats_the_stalls_of_a_quiet_machine():
+    page = (ROOT / "docs/operate/operating.md").read_text()
+    rows = STALLS.partition("| longest call")[2].splitlines()[2:]
+    for operation in (row.split("|")[1].strip() for row in rows):
+        assert cells(page, f"{operation} |")[1:] == stalls(operation)
+    assert setting(STALLS, "failed calls") == "0"
+    assert setting(STALLS, "machine busy").startswith("no")
 
 
 def test_the_bad_news_is_what_was_measured():
