@@ -190,8 +190,20 @@ class Comparison:
         count = min(len(written), len(read))
         found = self._of_sequences(written[:count], read[:count])
         found = found or self._of_sequences(written[len(written) - count :], read[:count])
-        is_new = (all(self.difference(item, each) for item in written) for each in read)
-        return found if found and any(is_new) else None
+        return None if found is None or self._are_among(written, read) else found
+
+    def _are_among(self, written: list[Any], read: list[Any]) -> bool:
+        """Returns whether each item of `read` equals a different item of `written`."""
+        unmatched = deque(written)
+        for each in read:
+            for _ in range(len(unmatched)):  # resumes after the last match, to take linear time
+                if self.difference(unmatched[0], each) is None:
+                    unmatched.popleft()
+                    break
+                unmatched.rotate(-1)
+            else:
+                return False
+        return True
 
     def _of_sets(self, written: Set[Any], read: Set[Any]) -> Difference | None:
         """Members may be converted, and several may become one."""

@@ -32,6 +32,7 @@ from pydantic import (
 from typing_extensions import TypedDict
 
 from kvstore import Codec, InvalidArgument
+from kvstore.client.typed.differences import Comparison
 
 T = TypeVar("T")
 
@@ -244,6 +245,7 @@ def read_back(kind, value):
         (Box[Sequence[Left | Right]], Box(content=(Right(1),)), "`content[0]` is a Right, but"),
         (tuple[Any, Left | Right], (uuid4(), Right(1)), "`[1]` is a Right, but"),
         (Recent, [Left(1), Left(2), Right(3)], "is a Right, but"),
+        (Recent, [Left(1), Left(3), Right(3)], "is a Right, but"),
         (dict[Any, int], {1: 2, "1": 3}, "`[1]` is 2 (int), but would read back as missing"),
         (Message, {"content": "hello"}, "declare a list instead of an `Iterable`"),
         (Box[Iterable[Message]], Box(content=iter([{"content": "hi"}])), "not be stored again"),
@@ -286,6 +288,15 @@ def test_a_value_that_would_lose_something_is_refused(kind, value, message):
 def test_a_conversion_is_allowed_and_its_result_is_stored_unchanged(kind, value, read):
     assert read_back(kind, value) == read
     assert read_back(kind, read) == read
+
+
+def test_a_trimmed_list_is_compared_in_linear_time(monkeypatch):
+    kind = Annotated[list[Left | Deposit], AfterValidator(lambda items: items[-300:])]
+    items = [(Left, Deposit)[number % 2](number) for number in range(301)]
+    compared, loss = [], Comparison.loss
+    monkeypatch.setattr(Comparison, "loss", lambda *args: compared.append(1) or loss(*args))
+    assert read_back(kind, items) == items[1:]
+    assert len(compared) < 10 * len(items)
 
 
 def test_a_set_without_equality_may_be_converted_once():
