@@ -111,7 +111,7 @@ class Comparison:
         if _is_named_tuple(written) and _is_named_tuple(read):
             return True
         members = self._shape.union_members
-        is_mistaken = isinstance(written, members) != isinstance(read, members)
+        is_mistaken = isinstance(written, members) or isinstance(read, members)
         return is_mistaken and not _are_equal(written, read)
 
     def _of_contents(self, written: Any, read: Any) -> Difference | None:

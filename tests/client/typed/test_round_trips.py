@@ -189,6 +189,10 @@ class Right:
     steps: int
 
 
+class Stride(NamedTuple):
+    steps: int
+
+
 class Part(TypedDict):
     text: str
 
@@ -241,6 +245,7 @@ def read_back(kind, value):
         (dict[int, Deposit | Withdrawal], {1: Withdrawal(3)}, "`[1]` is a Withdrawal, but"),
         (dict[str, int] | Withdrawal, Withdrawal(3), "is a Withdrawal, but would read back as {"),
         (list[dict] | list[Withdrawal], [Withdrawal(3)], "`[0]` is a Withdrawal, but"),
+        (Stride | Right, Right(1), "is a Right, but would read back as Stride("),
         (set[Left | Right], {Left(1), Right(1)}, "the value is {"),
         (Box[Sequence[Left | Right]], Box(content=(Right(1),)), "`content[0]` is a Right, but"),
         (tuple[Any, Left | Right], (uuid4(), Right(1)), "`[1]` is a Right, but"),
