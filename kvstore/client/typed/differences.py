@@ -18,6 +18,8 @@ from math import isfinite
 from typing import Any, Final
 from uuid import UUID
 
+from pydantic_core import to_jsonable_python
+
 from kvstore.client.typed.shape import (
     Shape,
     attribute_getter,
@@ -110,6 +112,8 @@ class Comparison:
             return True
         if _is_named_tuple(written) and _is_named_tuple(read):
             return True
+        if type(written) is str and type(read) in self._shape.rivals_of_str:
+            return bool(to_jsonable_python(read) != written)  # "007" would become Decimal(7)
         members = self._shape.union_members
         is_mistaken = isinstance(written, members) or isinstance(read, members)
         return is_mistaken and not _are_equal(written, read)

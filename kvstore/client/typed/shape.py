@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import Field, dataclass, field, fields, is_dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any, Final
+from uuid import UUID
 
 Schema = Mapping[str, Any]
 """A node of pydantic's core schema."""
 _CLASS_NODES: Final = ("model", "dataclass")
+_STORED_AS_STR: Final = (Decimal, UUID, date, datetime, time, timedelta)
 
 
 @dataclass(slots=True)
@@ -24,6 +28,8 @@ class Shape:
     a serializer."""
     union_members: tuple[type, ...] = ()
     """The classes that share a union with a plain type, such as a dict, and may read back so."""
+    rivals_of_str: set[type] = field(default_factory=set)
+    """The types that share a union with str, and as which a str may read back."""
     has_ambiguous_alias: bool = False
     """Whether the alias of a field is the name of another field of the same class."""
     pure_aliases: set[str] = field(default_factory=set)
@@ -44,6 +50,7 @@ def shape_of(schema: Schema) -> Shape:
                 shape.unreliable |= {(node["cls"], name) for name in node["fields"]}
             case "union":
                 shape.union_members += _classes_beside_plain_types(node, definitions)
+                shape.rivals_of_str |= _rivals_of_str(node)
             case "set" | "frozenset":
                 shape.has_sets = True
             case "typed-dict":
@@ -90,6 +97,11 @@ def _classes_beside_plain_types(
             elif owner is dict and node["type"] in (*_CLASS_NODES, "enum", "named-tuple"):
                 classes.append(class_without_parameters(node["cls"]))
     return tuple(classes)
+
+
+def _rivals_of_str(union: Schema) -> set[type]:
+    names = {node["type"] for node, owner in _nodes(union, dict) if owner is dict}
+    return {each for each in _STORED_AS_STR if names >= {"str", each.__name__.lower()}}
 
 
 def _add_fields(shape: Shape, owner: type, schemas: Mapping[str, Schema]) -> None:

@@ -6,6 +6,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from enum import Enum, IntEnum
 from math import inf, nan
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
@@ -257,6 +258,8 @@ def read_back(kind, value):
         (list[Cents], [5], "after the first read, the field `[0]` is 500 (int), but"),
         (list[Later], [datetime(2027, 1, 2, tzinfo=UTC)], "2, 2, 0, tzinfo"),
         (Brief, Brief(dropped=1), "`dropped` is 1"),
+        (Decimal | str, "007", "is '007' (str), but would read back as Decimal('7')"),
+        (Box[datetime | str], Box(content="2020"), "`content` is '2020' (str), but"),
         (list[str | Color], [Color.RED], "would read back as 'red'"),
         (list[Low | High], [High.ONE], "(High), but"),
         (list[Taxed], [Tip(1)], "after the first read, the field `[0]` is"),
@@ -281,6 +284,7 @@ def test_a_value_that_would_lose_something_is_refused(kind, value, message):
         (Open, Open(pair=(1, 2)), Open(pair=[1, 2])),
         (Box[Sequence[str]], Box(content=()), Box[Sequence[str]](content=[])),
         (Days, datetime(2027, 1, 2, 3), datetime(2027, 1, 2)),
+        (UUID | str, str(UUID(int=7)), UUID(int=7)),
         (Job, Job(), Job(color="red")),
         (Basket, Basket.model_construct(prices=[1, 2]), Basket(prices=[1, 2])),
         (dict[Lower, int], {"A": 1, "b": 2}, {"a": 1, "b": 2}),
