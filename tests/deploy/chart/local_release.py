@@ -110,7 +110,8 @@ class LocalRelease:
     def _helm(self, words: list[str]) -> str:
         match words:
             case ["install" | "upgrade" as command, "kvstore", _chart, *options]:
-                return self._deploy(command, render_beside(self._existing(), self.folder, *options))
+                revision = render_beside(self._existing(), self.folder, *options)
+                return self._deploy(command, revision, wait="--wait" in options)
             case ["rollback", "kvstore", "--wait"]:
                 return self._deploy("rollback", self._revisions[-2])
             case ["uninstall", "kvstore", "--wait"]:
@@ -127,11 +128,11 @@ class LocalRelease:
             for each in self.folder.glob(f"{folder}/*")
         ]
 
-    def _deploy(self, command: str, revision: Revision) -> str:
+    def _deploy(self, command: str, revision: Revision, *, wait: bool = True) -> str:
         self._run_hooks(revision.hooks_for(f"pre-{command}"))
         self._revisions.append(revision)
         self._objects = revision.objects
-        self.workloads.apply(revision.objects)
+        self.workloads.apply(revision.objects, wait=wait)
         self._run_hooks(revision.hooks_for(f"post-{command}"))
         return revision.notes
 

@@ -11,6 +11,7 @@ import yaml
 
 from tests.deploy.chart.rendering import CommandFailed
 from tests.deploy.chart.shell import CHART_README, DEPLOYING, commands_under, section
+from tests.docs.console import commands_in
 from tests.kubernetes.writer import Plan
 from tests.support.waiting import block_until
 
@@ -33,6 +34,10 @@ class Operator:
         return self._helm("upgrade", changes)
 
     def _helm(self, command: str, changes: Mapping[str, object]) -> str:
+        self._edit_values(changes)
+        return self.shell(f"helm {command} kvstore deploy/helm/kvstore --values my.yaml --wait")
+
+    def _edit_values(self, changes: Mapping[str, object]) -> None:
         for path, value in changes.items():
             *parents, name = path.split(".")
             place = self.values
@@ -40,14 +45,29 @@ class Operator:
                 place = place.setdefault(parent, {})
             place[name] = value
         (self.release.folder / "my.yaml").write_text(yaml.safe_dump(self.values))
-        return self.shell(f"helm {command} kvstore deploy/helm/kvstore --values my.yaml --wait")
 
     def take_step(self, number: int, more: Mapping[str, object] = {}) -> str:
-        """Upgrades with the values of a step of "TLS and users in a running release"."""
-        steps = section(CHART_README, "TLS and users in a running release")
-        (row,) = re.findall(rf"(?m)^\| {number} \|(.*?)\|", steps)
-        pairs = re.findall(r"`([\w.]+): (.*?)`", row)
-        return self.upgrade({path: yaml.safe_load(value) for path, value in pairs} | dict(more))
+        """Merges the values of a numbered step of the chart's README, and runs its commands."""
+        (heading,) = re.findall(rf"(?m)^### (Step {number}: .*)", CHART_README.read_text())
+        (block,) = re.findall(r"```yaml\n(.*?)```", section(CHART_README, heading), re.DOTALL)
+        changes = {
+            f"{parent}.{name}": value
+            for parent, values in yaml.safe_load(block).items()
+            for name, value in values.items()
+        }
+        self._edit_values(changes | dict(more))
+        return self.follow(heading)
+
+    def follow(self, heading: str) -> str:
+        """Runs the commands under a heading of the chart's README, and returns their output.
+        Each command must print the lines that the README shows for it, where … is any text."""
+        outputs = []
+        for block in re.findall(r"```console\n(.*?)```", section(CHART_README, heading), re.DOTALL):
+            for command, shown in commands_in(block):
+                outputs.append(self.shell(command))
+                pattern = re.escape(shown).replace("…", ".*")
+                assert re.search(pattern, outputs[-1], re.DOTALL), f"{command}\n{outputs[-1]}"
+        return "".join(outputs)
 
     def create_tls_secret(self) -> None:
         self.shell(commands_under(DEPLOYING, "TLS and users")[0])

@@ -39,19 +39,16 @@ def get_tls_and_users_while_serving(operator: Operator) -> None:
         operator.release.create_claim(claim)
     operator.install(SERVICES)
     operator.write(gateways=GATEWAYS)
-    operator.create_tls_secret()
     operator.take_step(1)
     operator.take_step(2)
     operator.write(gateways=GATEWAYS, is_encrypted=True)
     operator.take_step(3)
-    operator.take_step(4, USERS)
-    operator.write(gateways=GATEWAYS, is_encrypted=True, token=operator.create_token("shop"))
-    operator.create_token("root")
-    notes = operator.take_step(5, dict.fromkeys(TOKEN_SECRETS, "root-token"))
+    operator.take_step(4, {"auth.roles.app": USERS["auth.roles"]["app"]})
+    token = operator.kvstore("user", "token", "shop").strip()
+    operator.write(gateways=GATEWAYS, is_encrypted=True, token=token)
+    assert "WARNING" not in operator.take_step(5)
 
-    assert "WARNING" not in notes
     operator.check_writes()
-    assert "security: encrypted, users required" in operator.kvstore("status")
     operator.await_backup()
     operator.back_up_now()
 
@@ -67,12 +64,21 @@ def drop_users_and_tls_while_serving(operator: Operator) -> None:
     assert "still require logins" in operator.upgrade({"auth.enabled": False})
     assert "WARNING" not in operator.take_step(6)
     operator.write(gateways=GATEWAYS)
-    operator.take_step(7, dict.fromkeys(TOKEN_SECRETS, ""))
+    operator.take_step(7)
     operator.take_step(8)
 
     operator.check_writes()
-    assert "encrypted," not in operator.kvstore("status")
+    assert "security:" not in operator.kvstore("status")
     operator.await_backup()
+
+
+def lose_a_majority_and_recover(operator: Operator) -> None:
+    """Continues any story that leaves three running nodes without logins."""
+    operator.stop_writing()
+    operator.shell(LOSE_ALL_VOLUMES.replace("{0,1,2}", "{1,2}"))
+    operator.follow("A lost majority")
+    operator.upgrade()
+    operator.write()
 
 
 def lose_all_volumes_and_restore(operator: Operator) -> None:

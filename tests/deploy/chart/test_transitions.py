@@ -56,7 +56,7 @@ def test_nodes_and_copies_come_and_go_by_the_commands_of_the_notes(operator):
     operator.check_writes()
 
 
-def test_a_release_keeps_its_data_through_settings_a_lost_volume_and_a_new_installation(operator):
+def test_a_release_keeps_its_data_through_settings_lost_volumes_and_a_new_installation(operator):
     operator.install({"jobs.checkSettings": True})
     operator.write()
     before = nodes_of(operator)
@@ -81,6 +81,7 @@ def test_a_release_keeps_its_data_through_settings_a_lost_volume_and_a_new_insta
         operator.install({"founders": 1})
     operator.install({"founders": 3})
     operator.write()
+    stories.lose_a_majority_and_recover(operator)
 
 
 def test_gateways_backups_and_the_mirror_come_and_go_beside_running_nodes(new_operator):

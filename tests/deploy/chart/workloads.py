@@ -40,8 +40,11 @@ class Workloads:
         nodes = (f"{self._node_ip(number)}:7001" for number in range(self._node_count))
         return re.sub(rf"kvstore(-nodes)?{domain}:7001", ",".join(nodes), text)
 
-    def apply(self, objects: list[dict]) -> None:
-        """Rolls the workloads out side by side until they are ready, and deletes all others."""
+    def apply(self, objects: list[dict], *, wait: bool = True) -> None:
+        """Rolls the workloads out side by side until they are ready, and deletes all others.
+
+        Without `wait`, pods that have not changed need not become ready.
+        """
         kinds = ("StatefulSet", "Deployment")
         wanted = {
             each["metadata"]["name"]: each["spec"] for each in objects if each["kind"] in kinds
@@ -49,7 +52,7 @@ class Workloads:
         self._node_count = wanted.get(_NODES, {}).get("replicas", 0)
         gone = dict.fromkeys(self.pods, {"replicas": 0, "template": None})  # noqa: RUF024
         with ThreadPoolExecutor(8) as pool:
-            list(pool.map(lambda item: self._roll_out(*item), (gone | wanted).items()))
+            list(pool.map(lambda item: self._roll_out(*item, wait), (gone | wanted).items()))
 
     def start_job(self, job: dict) -> Pod:
         return self._start(job["metadata"]["name"], job["spec"]["template"])
@@ -68,7 +71,7 @@ class Workloads:
         for pod in self.started:
             pod.kill()
 
-    def _roll_out(self, name: str, spec: dict) -> None:
+    def _roll_out(self, name: str, spec: dict, wait: bool) -> None:
         pods, count, template = self.pods.setdefault(name, []), spec["replicas"], spec["template"]
         _delete(pods[count:])
         del pods[count:]
@@ -79,7 +82,8 @@ class Workloads:
             )
         for number in reversed(range(count)):
             if (old := pods[number]).template == template:
-                pass
+                if not wait:
+                    continue
             elif name == _NODES:
                 if number == 0:
                     self.before_last_node()
