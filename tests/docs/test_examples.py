@@ -15,10 +15,11 @@ import textwrap
 from pathlib import Path
 from types import CodeType
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
-from kvstore import AsyncClient, LocalCluster
+from kvstore import AsyncClient, LocalCluster, OutcomeUnknown, Unavailable
 from kvstore.cluster.levels import LEVEL
 from tests.client.background import in_background
 
@@ -117,6 +118,29 @@ def test_an_exception_in_a_task_or_callback_fails_an_example(start: str) -> None
     block = f"import asyncio\nasyncio.{start}\nawait asyncio.sleep(0)"
     with in_background() as background, pytest.raises(AssertionError, match="Error"):
         _run(block, ",".join(background.cluster.endpoints))
+
+
+UNKNOWN, REFUSED = OutcomeUnknown("no response"), Unavailable("no leader")
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "result"),
+    [
+        ([UNKNOWN, "done"], "done"),
+        ([UNKNOWN, REFUSED, "done"], "done"),
+        ([REFUSED], REFUSED),
+        ([UNKNOWN, REFUSED, REFUSED], UNKNOWN),
+    ],
+    ids=["repeated", "repeated twice", "not applied", "still unknown"],
+)
+async def test_the_retry_loop_never_reports_an_unknown_outcome_as_a_failure(outcomes, result):
+    (block,) = (each.values[0] for each in EXAMPLES if "def retry(" in each.values[0])
+    names: dict[str, Any] = {}
+    exec(block.partition("\nassert ")[0], names)
+    write = AsyncMock(side_effect=outcomes)
+
+    assert await asyncio.gather(names["retry"](write), return_exceptions=True) == [result]
+    assert write.await_count == len(outcomes)
 
 
 def test_the_work_queue_passes_mypy(tmp_path: Path) -> None:
