@@ -35,6 +35,7 @@ def test_the_commands_of_the_security_page_work_as_documented(tmp_path: Path) ->
         operator.follow("If no admin can log in")
         assert operator.type("kvstore get greeting").strip() == "hello"
         operator.follow("Certificates")
+        operator.follow("Replace certificates")
         operator.follow("Add a node")
         assert not operator.unread
 

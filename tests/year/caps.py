@@ -19,7 +19,7 @@ class Cap(NamedTuple):
 
 CAPS = (
     Cap("rows FENCES", math.inf, "use/locks.md", "Each name of a lock leaves a record forever"),
-    Cap("bytes log", 5 * SEGMENT_BYTES, "operate/sizing.md", "| the commit log | at one full"),
+    Cap("bytes log", 5 * SEGMENT_BYTES, "operate/sizing.md", "| the commit log | at about four"),
     Cap(
         r"length LogStore._cache|objects .*\.Entry",
         3000,
