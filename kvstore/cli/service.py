@@ -69,7 +69,7 @@ def stop_on_sigterm() -> Iterator[None]:
     """Makes SIGTERM cancel the block, as Ctrl-C does; the code after the block then continues.
 
     Use it in a task. Repeated signals are ignored, because the `timeout` command may send two.
-    SIGHUP has the same effect if the terminal has closed, and otherwise none.
+    SIGHUP is ignored unless the terminal has closed.
     """
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     if task is None:
@@ -84,7 +84,7 @@ def stop_on_sigterm() -> Iterator[None]:
     no_signals = suppress(RuntimeError, ValueError)  # on Windows, or outside the main thread
     with no_signals:
         loop.add_signal_handler(signal.SIGTERM, terminate)
-        _handle_sighup(loop, terminate)
+        _handle_sighup(loop)
     try:
         yield
     except asyncio.CancelledError:
@@ -97,8 +97,8 @@ def stop_on_sigterm() -> Iterator[None]:
                 loop.remove_signal_handler(signal.SIGHUP)
 
 
-def _handle_sighup(loop: asyncio.AbstractEventLoop, on_hangup: Callable[[], None]) -> None:
-    """Makes SIGHUP call `on_hangup` if the terminal has closed.
+def _handle_sighup(loop: asyncio.AbstractEventLoop) -> None:
+    """Lets SIGHUP end the process only if the terminal has closed.
 
     Tools for certificates and logs also send SIGHUP, to mean "reload". That needs no action,
     because changed certificates are always read again.
@@ -109,7 +109,9 @@ def _handle_sighup(loop: asyncio.AbstractEventLoop, on_hangup: Callable[[], None
 
     def check_terminal() -> None:
         if had_terminal and not _has_terminal():
-            on_hangup()
+            # After an orderly stop, `kvstore shell` would run the rest of its script.
+            signal.signal(signal.SIGHUP, signal.SIG_DFL)
+            signal.raise_signal(signal.SIGHUP)
 
     loop.add_signal_handler(signal.SIGHUP, loop.call_later, _HANGUP_S, check_terminal)
 

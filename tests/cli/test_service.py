@@ -182,9 +182,10 @@ def test_sighup_does_not_end_a_service(place, tmp_path):
 
 
 @pytest.mark.process
-def test_a_service_stops_in_order_when_its_terminal_closes(tmp_path):
+def test_a_closing_terminal_ends_the_process_of_a_service(tmp_path):
+    """Nothing runs after the service, such as the next line of a script in `kvstore shell`."""
     outer, inner = os.openpty()
     with open(outer) as terminal, open(inner), a_service(tmp_path / "stopped", inner) as process:
         terminal.close()
-        assert process.wait(60) == 0
-    assert (tmp_path / "stopped").exists()
+        assert process.wait(60) == -signal.SIGHUP
+    assert not (tmp_path / "stopped").exists()
