@@ -110,6 +110,7 @@ def _lacks_lost_data(backup: Backup) -> bool:
     if backup.older is None:
         return were_emptied and backup.is_after_recovery
     older = backup.older.findings
+    # No history is needed for emptied partitions: all that they held before the recovery is lost.
     return older.proves_loss or (were_emptied and older.missing > 0)
 
 
@@ -117,4 +118,6 @@ def _is_hardly_meant(backup: Backup) -> bool:
     """Returns whether the operator is after a loss, and not after a mistake since the recovery."""
     if backup.is_named or not backup.is_after_recovery:
         return False
+    # A running backup is moments old, so it differs from the cluster only by recent deletions.
+    # After several losses, `older` shows only the latest, so an earlier one may still be meant.
     return backup.is_running or (backup.older is not None and backup.older.has_earlier_loss)
