@@ -75,7 +75,7 @@ install_windows() {
     install_packages x86_64-pc-windows-msvc Lib/site-packages http,parquet,telemetry,test pip
     # Only a pip that runs on Windows writes kvstore.exe.
     through_pipes "$folder/bin/python" -m pip --isolated install --quiet --no-index --no-deps \
-        --force-reinstall --no-compile "$wheel"
+        --ignore-installed --no-compile "$wheel"
 }
 
 prepare_arm64() {
