@@ -12,6 +12,7 @@ READ_BY_RELEASES = {
     "FROZEN": "this node is frozen until `kvstore recover` has finished",
     "NODES_DIFFER": "nodes differ in",
     "NO_INODES": "its file system has no free inodes (df -i)",
+    "OUTDATED_COPY": "runs on an outdated copy of its data",
     "RAISE_LIMIT": "`kvstore configure --value-bytes-max` raises the limit, up to 16MiB",
     "RECOVERED_TWICE": "the cluster was recovered twice, and has split",
     "REJOINING": "its data are lost or damaged, and it waits for a majority to let it rejoin",

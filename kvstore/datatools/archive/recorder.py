@@ -38,7 +38,7 @@ from kvstore.datatools.archive.tail import (
 )
 from kvstore.datatools.archive.timeline import Timeline
 from kvstore.datatools.archive.users import UsersWriter
-from kvstore.datatools.mirror.lineage import MoveWatch
+from kvstore.datatools.mirror.promotion_records import MoveWatch
 from kvstore.errors import (
     ClusterReplaced,
     HistoryGone,

@@ -8,8 +8,8 @@ from contextlib import aclosing, suppress
 from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
 from kvstore.client.admin.read_only import read_only_prefixes
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
-from kvstore.datatools.mirror.lineage import has_promoted_part, promotion_ms
 from kvstore.datatools.mirror.ownership import Role, overlapping
+from kvstore.datatools.mirror.promotion_records import has_promoted_part, promotion_ms
 from kvstore.datatools.mirror.sides import label_errors, require_distinct, utc_time
 from kvstore.datatools.mirror.state import OVERWRITE_HINT, MirrorState, decode_state
 from kvstore.datatools.mirror.target import MirrorTarget

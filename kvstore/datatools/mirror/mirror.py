@@ -56,13 +56,13 @@ from kvstore.datatools.mirror.claims import (
     state_to_resume,
 )
 from kvstore.datatools.mirror.guard import Guard
-from kvstore.datatools.mirror.lineage import MoveWatch
 from kvstore.datatools.mirror.overlaps import (
     end_narrower_mirrors,
     require_no_other_owner,
     require_no_wider_mirror,
 )
 from kvstore.datatools.mirror.ownership import RestoreWatch
+from kvstore.datatools.mirror.promotion_records import MoveWatch
 from kvstore.datatools.mirror.sides import (
     Warn,
     keep_label,

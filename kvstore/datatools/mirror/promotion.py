@@ -17,8 +17,8 @@ from kvstore.client.admin.read_only import (
 from kvstore.client.admin.revisions import jump_revisions
 from kvstore.codec.text import prefix_option
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
-from kvstore.datatools.mirror.lineage import has_other_keys, record_promotion
 from kvstore.datatools.mirror.ownership import Ownership, Role
+from kvstore.datatools.mirror.promotion_records import has_other_keys, record_promotion
 from kvstore.datatools.mirror.sides import Warn
 from kvstore.datatools.mirror.state import STRAYS_NAMED, MirrorState, decode_state
 from kvstore.datatools.mirror.stored_increment import StoredIncrement

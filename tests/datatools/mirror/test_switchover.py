@@ -12,8 +12,8 @@ from kvstore import AsyncClient, Fence, Fenced, InvalidArgument, Put, ReadOnly, 
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
-from kvstore.datatools.mirror.lineage import MOVE_CHECK_S
 from kvstore.datatools.mirror.promotion import load_state
+from kvstore.datatools.mirror.promotion_records import MOVE_CHECK_S
 from kvstore.datatools.mirror.switchover import LAST_MARK_RETRY_S, Switchover
 from kvstore.security.access import Role
 from tests.datatools.mirror.sites import Process, Sites, a_site, crash, numbered, start

@@ -12,7 +12,7 @@ import pytest
 
 from kvstore import AsyncClient
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
-from kvstore.datatools.archive.repair import later, lineage, plan
+from kvstore.datatools.archive.repair import ancestry, later, plan
 from kvstore.errors import PermissionDenied
 from tests.conftest import Finished
 from tests.datatools.repair.conftest import ALL, Scene, printed_command
@@ -119,7 +119,7 @@ def test_a_backup_from_after_a_recovery_that_the_cluster_does_not_know_only_adds
 def test_a_file_from_long_after_an_earlier_recovery_says_why_it_cannot_reapply(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(lineage, "_ENTRIES_BETWEEN_RECOVERIES_MAX", 0)
+    monkeypatch.setattr(ancestry, "_ENTRIES_BETWEEN_RECOVERIES_MAX", 0)
     scene.recover()
     scene.kv.put_many(OLD)
     scene.run("backup", "file.backup")

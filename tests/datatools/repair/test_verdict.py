@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvstore.cluster.lineage import RecoveryRecord
-from kvstore.datatools.archive.repair.lineage import is_in_lineage, is_log_in_lineage
+from kvstore.datatools.archive.repair.ancestry import is_in_lineage, is_log_in_lineage
 from kvstore.datatools.archive.repair.verdict import Backup, Findings, OlderState, Verdict, decide
 
 NAMED = {"is_named": True}

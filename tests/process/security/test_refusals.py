@@ -21,7 +21,7 @@ import redis
 
 from kvstore import AsyncClient, Client, Delete, LocalCluster, OutcomeUnknown, Tls, Unavailable
 from kvstore.client.admin.access import CHANGE_ACCESS, UserManager
-from kvstore.datatools.mirror.lineage import has_other_keys
+from kvstore.datatools.mirror.promotion_records import has_other_keys
 from tests.conftest import Command
 from tests.support.waiting import block_until
 

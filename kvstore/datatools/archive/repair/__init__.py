@@ -4,7 +4,7 @@ A repair reads, decides, and only then writes. In that order:
 
 ```
 saved.py        what the backup has, and which of the cluster's keys it supersedes
-lineage.py      whether the revisions in a backup are those of this cluster's history
+ancestry.py     whether the revisions in a backup are those of this cluster's history
 losses.py       the times at which a continuous backup has seen its cluster lose writes
 later.py        the keys that programs have written since the recovery
 plan.py         compares a backup with the cluster, and only reads

@@ -21,7 +21,7 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.backup import SectionStart
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.routing import partition_for
-from kvstore.datatools.archive.repair.lineage import is_in_lineage, is_log_in_lineage
+from kvstore.datatools.archive.repair.ancestry import is_in_lineage, is_log_in_lineage
 from kvstore.datatools.archive.standby import SavedStandby
 from kvstore.datatools.archive.table import BackupTable
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, Row

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.datatools.mirror import lineage
+from kvstore.datatools.mirror import promotion_records
 from kvstore.security.access import Role
 from tests.simulation.stage import a_stage
 from tests.simulation.users import make_users
@@ -23,24 +23,30 @@ def test_a_promotion_covers_longer_prefixes_and_is_unknown_to_who_may_not_write(
     def ask(question, role, prefix, source="c1"):
         return programs[role].run(question(programs[role].kv, prefix, source))
 
-    ask(lineage.record_promotion, OWNER, b"b/")
-    promoted_ms = ask(lineage.promotion_ms, OWNER, b"b/")
+    ask(promotion_records.record_promotion, OWNER, b"b/")
+    promoted_ms = ask(promotion_records.promotion_ms, OWNER, b"b/")
     assert promoted_ms > 0
-    assert ask(lineage.promotion_ms, TENANT, b"b/longer") == promoted_ms
+    assert ask(promotion_records.promotion_ms, TENANT, b"b/longer") == promoted_ms
     assert (
-        ask(lineage.promotion_ms, OWNER, b"b/", "c2") == ask(lineage.promotion_ms, OWNER, b"") == 0
+        ask(promotion_records.promotion_ms, OWNER, b"b/", "c2")
+        == ask(promotion_records.promotion_ms, OWNER, b"")
+        == 0
     )
-    assert ask(lineage.promotion_ms, READER, b"b/") is None
-    assert ask(lineage.promotion_ms, TENANT, b"a/") is None
-    parts = [ask(lineage.has_promoted_part, OWNER, each) for each in (b"", b"b", b"b/", b"a")]
+    assert ask(promotion_records.promotion_ms, READER, b"b/") is None
+    assert ask(promotion_records.promotion_ms, TENANT, b"a/") is None
+    parts = [
+        ask(promotion_records.has_promoted_part, OWNER, each) for each in (b"", b"b", b"b/", b"a")
+    ]
     assert parts == [True, True, False, False]
-    assert not ask(lineage.has_promoted_part, READER, b"")
+    assert not ask(promotion_records.has_promoted_part, READER, b"")
 
 
 @pytest.mark.parametrize("other", [b"a", b"c"])
 def test_other_keys_are_found_on_either_side_of_a_prefix(programs, other):
     def has_other_keys(role, within=b""):
-        return programs[role].run(lineage.has_other_keys(programs[role].kv, b"b/", within))
+        return programs[role].run(
+            promotion_records.has_other_keys(programs[role].kv, b"b/", within)
+        )
 
     owner = programs[OWNER]
     owner.run(owner.kv.put("b/1", ""))
