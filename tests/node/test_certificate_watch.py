@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 
 from kvstore.errors import ConfigurationError
 from kvstore.node.certificate_watch import CertificateMonitor
+from kvstore.security.expiry import DAY_S, CertificateExpiry, by_label
 from tests.support.certs import Certs
 
 
@@ -137,3 +138,10 @@ def test_a_world_readable_key_causes_a_warning(certs: Certs) -> None:
     assert watch.warnings() == []
     key.chmod(0o644)
     assert watch.warnings() == [f"all users of its machine can read the key {key}: chmod 600 {key}"]
+
+
+def test_a_fresh_intermediate_ca_does_not_hide_an_expiring_root_from_the_metrics() -> None:
+    own = CertificateExpiry("n1.pem", DAY_S, DAY_S)
+    intermediate = CertificateExpiry("n1.pem", 7 * DAY_S, 7 * DAY_S, "CN=intermediate")
+    root = CertificateExpiry("ca.pem", 20 * DAY_S, 3650 * DAY_S, "CN=root")
+    assert by_label([own, intermediate, root], "node", "ca") == {"node": own, "ca": root}

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from kvstore.client.transport.channel import DirectChannel
 from kvstore.net.http2 import frames
 from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.dialer import Dialer
@@ -116,6 +117,17 @@ async def test_a_shortened_backoff_lasts_as_long_as_the_failed_attempt(
     dialer.shorten_backoff()
     await until(lambda: dialer.is_down == is_down)
     await dialer.close()
+
+
+async def test_the_channel_of_a_client_shortens_the_backoff_of_its_dialer() -> None:
+    """The simulator has a channel of its own, so only this test covers the real one."""
+    channel = DirectChannel("127.0.0.1:1")
+    for _ in range(20):
+        channel._dialer._record_failure("refused", asyncio.get_running_loop().time())
+    before_s = channel._dialer._retry_s
+    channel.shorten_backoff()
+    assert channel._dialer._retry_s < before_s
+    await channel.close()
 
 
 @pytest.mark.parametrize(
