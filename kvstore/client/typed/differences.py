@@ -197,7 +197,8 @@ class Comparison:
         return None if found is None or self._are_among(written, read) else found
 
     def _are_among(self, written: list[Any], read: list[Any]) -> bool:
-        """Returns whether each item of `read` equals a different item of `written`."""
+        """Returns whether each item of `read` equals a different item of `written`, and cannot
+        instead be an item of another class that was dropped."""
         unmatched = deque(written)
         for each in read:
             for _ in range(len(unmatched)):  # resumes after the last match, to take linear time
@@ -207,7 +208,11 @@ class Comparison:
                 unmatched.rotate(-1)
             else:
                 return False
-        return True
+        classes = {_fields_as_text(each): type(each) for each in read}
+        classes.pop(None, None)
+        return all(
+            classes.get(_fields_as_text(each), type(each)) is type(each) for each in unmatched
+        )
 
     def _of_sets(self, written: Set[Any], read: Set[Any]) -> Difference | None:
         """Members may be converted, and several may become one."""
@@ -250,6 +255,15 @@ class Comparison:
             advice = f"its items were already taken: {_DECLARE_A_LIST}"
             return Difference(written, read, advice=advice)
         return None
+
+
+def _fields_as_text(value: object) -> str | None:
+    """Returns the names and values of the fields of `value`, or None if it has no fields."""
+    names = field_names(value)
+    if names is None:
+        return None
+    get = attribute_getter(value)
+    return repr([(name, get(name, None)) for name in sorted(names)])
 
 
 def _within(step: str, difference: Difference) -> Difference:

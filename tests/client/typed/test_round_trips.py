@@ -252,6 +252,7 @@ def read_back(kind, value):
         (tuple[Any, Left | Right], (uuid4(), Right(1)), "`[1]` is a Right, but"),
         (Recent, [Left(1), Left(2), Right(3)], "is a Right, but"),
         (Recent, [Left(1), Left(3), Right(3)], "is a Right, but"),
+        (Recent, [Left(3), Left(7), Right(3)], "is a Right, but"),
         (dict[Any, int], {1: 2, "1": 3}, "`[1]` is 2 (int), but would read back as missing"),
         (Message, {"content": "hello"}, "declare a list instead of an `Iterable`"),
         (Box[Iterable[Message]], Box(content=iter([{"content": "hi"}])), "not be stored again"),
