@@ -384,6 +384,16 @@ def test_draining_hands_all_leadership_over(world: World) -> None:
     assert not any(replica.is_leader for replica in member.host.replicas.values())
 
 
+def test_no_group_returns_to_a_node_however_long_its_stop_takes(world: World) -> None:
+    member = world.members[ONE]
+    member.leader_balancer.drain()
+    world.until(lambda: not member.leader_balancer.is_handing_over)
+    for _ in range(4 * RAFT.election_ticks_max):
+        world.tick()
+        assert not any(replica.is_leader for replica in member.host.replicas.values())
+        assert not any(each.host.contacts.is_fit_to_lead(ONE) for each in world.members.values())
+
+
 def test_draining_all_nodes_at_once_terminates(world: World) -> None:
     for member in world.members.values():
         member.leader_balancer.drain()

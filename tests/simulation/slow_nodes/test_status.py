@@ -90,5 +90,9 @@ def test_a_heartbeat_that_is_slower_than_the_election_timeout_of_a_peer_is_named
         stage.wait(15.0)
         program = stage.program()
         problems = {link.problem for link in program.run(program.kv.status()).links if link.fault}
+        stage.cluster.network.cut("n3", "n1")
+        stage.wait(5.0)
+        links = program.run(program.kv.status()).links
+    assert [each.fault for each in links if (each.sender, each.receiver) == ("n3", "n1")] == ["cut"]
     symptom = "sends heartbeats 1.0 s apart, but the receiver's election timeout begins at 0.6 s"
     assert problems == {f"n3 -> n1 {symptom}", f"n3 -> n2 {symptom}"}
