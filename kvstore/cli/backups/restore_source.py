@@ -9,14 +9,13 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple, TypeVar
 
 from kvstore.backup.file_io import errors_with_path
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.options import Options, given_options
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
-from kvstore.client import AsyncClient
 from kvstore.console.printing import print_message
 from kvstore.datatools.archive.locations import Location, open_store, split_url
 from kvstore.datatools.archive.names import BASES, format_time
@@ -25,6 +24,9 @@ from kvstore.datatools.archive.timeline import Timeline
 from kvstore.datatools.files.input_file import rereadable_file
 from kvstore.datatools.files.temporary import temporary_directory
 from kvstore.errors import ConfigurationError, CorruptionError, PermissionDenied
+
+if TYPE_CHECKING:  # `restore --list` needs no client
+    from kvstore.client import AsyncClient
 
 T = TypeVar("T")
 
