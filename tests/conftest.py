@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 
 from kvstore.cli.fast import short_call
@@ -176,6 +177,22 @@ def nodes_that_start_warm(request: pytest.FixtureRequest) -> Iterator[None]:
 def no_caller() -> None:
     """Forgets the last caller of an earlier simulation, whose event loops have no contexts."""
     CALLER_CONTEXT.set(None)
+
+
+@pytest.fixture(autouse=True)
+def log_of_this_test() -> Iterator[None]:
+    """Undoes the log configuration of a node or gateway that runs in the test's process. That log
+    goes to the test's captured stderr, which is closed afterwards, so no logger may cache it."""
+    before, configure = structlog.get_config(), structlog.configure
+
+    def without_cache(**options: object) -> None:
+        configure(**options | {"cache_logger_on_first_use": False})
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(structlog, "configure", without_cache)
+        yield
+    if structlog.get_config()["logger_factory"] is not before["logger_factory"]:
+        configure(**before)
 
 
 @pytest.fixture
