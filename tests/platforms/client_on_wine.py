@@ -24,6 +24,10 @@ _IGNORED_FILES = (
 _SKIPPED_TESTS = {
     "test_parent_and_child_of_a_fork_read_at_the_same_time": "Windows has no fork",
     "test_parent_and_child_can_both_make_calls_after_a_fork": "Windows has no fork",
+    "test_a_child_cannot_use_the_watch_of_its_parent_but_can_resume_from_its_cursor": (
+        "Windows has no fork"
+    ),
+    "test_an_async_watch_raises_in_a_forked_child": "Windows has no fork",
     "test_ctrl_c_ends_a_loop_that_waits_and_loses_nothing": "os.kill cannot send Ctrl-C",
     "test_views_are_kept_alive_while_the_reader_pauses": "it counts timers shorter than a tick",
 }

@@ -5,5 +5,5 @@
 # buffers, because Wine, unlike Windows, may send only a part of a write, which crashes gRPC's servers.
 exec unshare --map-root-user --net sh -ec '
     ip link set lo up
-    echo 4096 67108864 67108864 >/proc/sys/net/ipv4/tcp_wmem
+    echo 4096 268435456 268435456 >/proc/sys/net/ipv4/tcp_wmem
     exec "$@"' - "$@"

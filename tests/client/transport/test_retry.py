@@ -303,7 +303,7 @@ async def test_an_overloaded_node_is_not_retried_before_its_pushback_has_elapsed
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     await put(kv)
-    assert loop.time() - began_s >= at_least_s
+    assert round(loop.time() - began_s, 9) >= at_least_s
     assert cluster.calls == before + 2
 
 
