@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from random import Random
 
@@ -303,7 +304,8 @@ async def test_an_overloaded_node_is_not_retried_before_its_pushback_has_elapsed
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     await put(kv)
-    assert round(loop.time() - began_s, 9) >= at_least_s
+    # An event loop may run a timer as much too early as its clock is coarse.
+    assert loop.time() - began_s >= at_least_s - time.get_clock_info("monotonic").resolution
     assert cluster.calls == before + 2
 
 
