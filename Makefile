@@ -308,8 +308,10 @@ build/windows/.ready build/arm64/.ready: build/%/.ready: tests/platforms/install
 	tests/platforms/install.sh $* $(@D) $(BIN)/python
 	@touch $@
 
+# In its user namespace, pytest could not delete all that earlier runs left in the shared directory.
 test-windows: build/windows/.ready ### Run both clients and all commands under Wine, against Linux nodes (30 minutes; needs Debian, micromamba, and root or Wine)
-	tests/platforms/in_own_network.sh $(BIN)/python -m pytest tests/platforms -m chaos -k test_windows $(TESTS)
+	tests/platforms/in_own_network.sh $(BIN)/python -m pytest tests/platforms -m chaos -k test_windows \
+		--basetemp "$$(mktemp -d)" $(TESTS)
 
 test-arm64: build/arm64/.ready ### Form one cluster of x86-64 nodes and of ARM64 nodes under qemu (5 minutes; needs Debian and micromamba)
 	$(BIN)/python -m pytest tests/platforms/test_arm64.py -m chaos
