@@ -155,15 +155,27 @@ async def test_a_write_queued_for_a_hung_leader_goes_to_the_new_one(
         await asyncio.gather(stuck, return_exceptions=True)
 
 
-async def test_a_hint_to_a_leader_that_is_down_is_ignored(
+async def test_a_hint_to_a_leader_that_is_down_is_ignored_until_the_shortest_backoff_ends(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
-    node = cluster.leader_of(b"key")
+    dispatcher, node = dispatcher_of(kv), cluster.leader_of(b"key")
+    leader_of = dispatcher.health.leader_of
+    down = leader_of(cluster.partition_of(b"key"))
+    other = next(each for each in range(dispatcher.partitions) if leader_of(each) != down)
     await fake.cut_off(kv, node)
     with pytest.raises(Unavailable):
         await kv.get("key", timeout_s=0.2)
-    assert (await kv.locate("key")).leader is None
+
+    connection = dispatcher.connections.to(node.address)
+    await until(lambda: not connection.is_down())
+    assert not await connection.connected(1)
+    dispatcher.learn_leaders({other: down})
+    assert leader_of(other) != down
+
+    await until(lambda: not connection.is_down())
+    dispatcher.learn_leaders({other: down})
+    assert leader_of(other) == down
 
 
 async def test_nothing_is_sent_to_a_suspected_node_although_its_connection_is_open(
