@@ -327,7 +327,7 @@ async def test_the_cache_serves_nothing_after_the_stream_was_silent_for_too_long
     near: AsyncClient, clock: Clock
 ) -> None:
     await cached(near, "key")
-    clock.ahead_s += near_cache.STREAM_SILENCE_S_MAX
+    clock.ahead_s += near_cache.STREAM_SILENCE_S_MAX + 0.001  # a coarse clock may not have moved
     assert not await is_hit(near, "key")
 
 

@@ -256,7 +256,7 @@ async def test_a_paused_holder_sees_the_loss_at_its_next_check(
     async with kv.lock("nightly", ttl=10) as lock:
         lock.check()
         loop = asyncio.get_running_loop()
-        after_s = loop.time() + 10
+        after_s = loop.time() + 10.001  # a coarse clock may not have moved since the acquisition
         with monkeypatch.context() as pause:
             pause.setattr(loop, "time", lambda: after_s)
             # No other task has run in between.
