@@ -51,7 +51,7 @@ IN_TRANSIT_S = 4
 def manual() -> dict[str, dict[str, str]]:
     """Returns the manual's table, by client and outage."""
     page = (ROOT / "docs/use/guarantees.md").read_text()
-    lines = page.partition("\n## Outages\n")[2].splitlines()
+    lines = page.partition("\n## Outages\n")[2].partition("\n## ")[0].splitlines()
     head, _, *rows = [line[2:-2].split(" | ") for line in lines if line.startswith("|")]
     return {row[0]: dict(zip(head[1:], row[1:], strict=True)) for row in rows}
 
