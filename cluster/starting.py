@@ -28,8 +28,12 @@ class Disk(Enum):
     """The state of the node's data directory."""
 
     EMPTY = auto()
+    LOG_ONLY = auto()
+    """Has a commit log, but no cluster id yet. An initial node votes before it learns that id."""
     HAS_DATA = auto()
     DAMAGED = auto()
+    DAMAGED_WITHOUT_ID = auto()
+    """Has damaged data and no replica id, and so proves as little as an empty directory."""
 
 
 class Answer(Enum):
@@ -104,23 +108,27 @@ class Decision:
 
 def decide_start(facts: StartFacts) -> Decision:
     """Returns what the node does next."""
-    if facts.disk is not Disk.EMPTY:
+    if facts.disk in (Disk.HAS_DATA, Disk.DAMAGED):
         return _decide_with_data(facts)
-    if not (facts.auto_join or facts.rejoin):
+    if facts.disk is Disk.LOG_ONLY and not facts.rejoin:
+        return Decision(Step.CREATE if facts.is_initial else Step.JOIN)
+    if facts.disk is Disk.EMPTY and not (facts.auto_join or facts.rejoin):
         return Decision(Step.JOIN if facts.join else Step.CREATE)
     return _decide_by_answer(facts)
 
 
 def _decide_by_answer(facts: StartFacts) -> Decision:
     """Decides for a node without data that asks the cluster before it acts."""
-    if facts.answer is Answer.ALL_EMPTY and facts.is_initial and not facts.rejoin:
+    is_empty = facts.disk is Disk.EMPTY
+    if facts.answer is Answer.ALL_EMPTY and is_empty and facts.is_initial and not facts.rejoin:
         return Decision(Step.CREATE)
     if facts.answer is Answer.TWO_CLUSTERS:
         advice = "stop the nodes of the wrong one, or name only nodes of the right one"
         return Decision(Step.WAIT, f"this node finds more than one cluster: {advice}")
     if facts.answer is Answer.UNLISTED:
-        # Without --auto-join, only the leader may say that the cluster has no such node.
-        return Decision(Step.JOIN if facts.auto_join else Step.REJOIN)
+        # Without --auto-join, only the leader may say that the cluster has no such node. And a
+        # node never gives up damaged data merely because a map does not list it.
+        return Decision(Step.JOIN if facts.auto_join and is_empty else Step.REJOIN)
     if facts.holder is None:
         return Decision(Step.WAIT, "no node of the cluster responds")
     return _decide_takeover(facts, facts.holder)

@@ -38,10 +38,9 @@ async def start_node(settings: NodeSettings, dependencies: NodeDependencies) -> 
     """Starts a node, after deciding whether it founds, joins or rejoins its cluster, and confirms
     its address."""
     await check_listed_cluster(settings, dependencies.files, dependencies.open_channel)
-    if settings.auto_join:
-        settings = await resolve_auto_join(settings, dependencies)
+    settings, decision = await resolve_auto_join(settings, dependencies)
     settings = await with_advertised_address(settings)
-    node = await Node.start(settings, dependencies)
+    node = await Node.start(settings, dependencies, decision)
     try:
         await node.confirm_address()
     except BaseException:

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.cluster.starting import Answer, Disk, Holder, StartFacts, Step, decide_start
 
-EMPTY, HAS_DATA, DAMAGED = Disk
+EMPTY, LOG_ONLY, HAS_DATA, DAMAGED, DAMAGED_WITHOUT_ID = Disk
 START, CREATE, JOIN, REJOIN, WAIT, EXIT = Step
 NONE, ALL_EMPTY, TWO_CLUSTERS, UNLISTED, LISTED, REMOVED, REPLACED = Answer
 HERE, THERE = "here:1", "there:1"
@@ -47,6 +47,13 @@ CASES = [
     (DAMAGED, "auto", UNLISTED, None, REJOIN, ""),
     (DAMAGED, "auto", REMOVED, None, JOIN, ""),
     (DAMAGED, "auto", REPLACED, Holder(THERE), EXIT, "must not displace it"),
+    (DAMAGED_WITHOUT_ID, "initial", NONE, None, WAIT, "no node of the cluster responds"),
+    (DAMAGED_WITHOUT_ID, "auto", UNLISTED, None, REJOIN, ""),  # the leader then refuses it
+    (DAMAGED_WITHOUT_ID, "join", LISTED, Holder(HERE), REJOIN, ""),
+    (DAMAGED_WITHOUT_ID, "join", LISTED, Holder(THERE, True), EXIT, "must not displace it"),
+    (LOG_ONLY, "initial auto", NONE, None, CREATE, ""),
+    (LOG_ONLY, "auto", NONE, None, JOIN, ""),
+    (LOG_ONLY, "initial auto rejoin", NONE, None, WAIT, "no node of the cluster responds"),
     (EMPTY, "initial", NONE, None, CREATE, ""),
     (EMPTY, "join", NONE, None, JOIN, ""),
     (EMPTY, "initial auto", NONE, None, WAIT, "no node of the cluster responds"),
@@ -92,7 +99,8 @@ def test_a_node_with_data_or_with_rejoin_never_creates_a_cluster():
     for disk in Disk:
         for case in every_case(disk):
             if decide_start(case).step is CREATE:
-                assert (disk, case.rejoin) == (EMPTY, False), case
+                assert disk in (EMPTY, LOG_ONLY), case
+                assert not case.rejoin, case
 
 
 def test_an_empty_node_never_replaces_one_that_runs():

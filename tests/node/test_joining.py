@@ -21,7 +21,7 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.node import own_address
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.joining.admission import join_if_needed
+from kvstore.node.joining.admission import first_step, join_if_needed
 from kvstore.node.local_member import LocalMember, find_local_member
 from kvstore.node.own_address import local_address, with_advertised_address
 from kvstore.node.settings.settings_sources import load_settings
@@ -60,7 +60,10 @@ class JoinScenario:
             level=LEVEL, open_channel=lambda _address: cast("Channel", self), random=Random(1)
         )
         try:
-            await join_if_needed(self.settings, directory, cast("NodeDependencies", dependencies))
+            step = first_step(self.settings, directory)
+            await join_if_needed(
+                step, self.settings, directory, cast("NodeDependencies", dependencies)
+            )
             return find_local_member(self.settings, directory, None)
         finally:
             directory.close()

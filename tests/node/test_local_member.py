@@ -18,7 +18,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.joining.admission import join_if_needed
+from kvstore.node.joining.admission import first_step, join_if_needed
 from kvstore.node.joining.callers import Calls
 from kvstore.node.local_member import (
     LocalMember,
@@ -80,8 +80,9 @@ class Start:
         """Finds the membership, with only the dependencies that joining may use."""
         dependencies = SimpleNamespace(level=LEVEL, open_channel=self.others.open, random=Random(1))
         calls = Calls(receivers={4})
+        step = first_step(self.settings, directory)
         await join_if_needed(
-            self.settings, directory, cast("NodeDependencies", dependencies), calls
+            step, self.settings, directory, cast("NodeDependencies", dependencies), calls
         )
         return find_local_member(self.settings, directory, self.stored_map)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Final
@@ -13,7 +12,7 @@ import structlog
 from kvstore.client.transport.channel import GET_MAP, OpenChannel, try_call_nodes
 from kvstore.cluster.errors import LAST_COPY
 from kvstore.cluster.ids import NodeId
-from kvstore.cluster.starting import Disk, Step, decide_start
+from kvstore.cluster.starting import Decision, Disk, Step, decide_start
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.node.datadir.data_directory import DataDirectory
@@ -33,26 +32,37 @@ _NO_ORIGIN: Final = Origin()
 _log: Final = structlog.get_logger("kvstore.node")
 
 
-def first_step(settings: NodeSettings, directory: DataDirectory) -> Step:
-    """Returns what the node does with its open `directory`, before it has asked anyone."""
-    disk = Disk.EMPTY if directory.cluster_id is None else Disk.HAS_DATA
-    facts = own_facts(settings, disk if directory.damage is None else Disk.DAMAGED)
-    # `resolve_auto_join` has already expressed its result in `join` and `rejoin`.
-    return decide_start(replace(facts, auto_join=False)).step
+def first_step(
+    settings: NodeSettings, directory: DataDirectory, decision: Decision | None = None
+) -> Step:
+    """Returns what the node does with its open `directory`.
+
+    `decision` is the one that `--auto-join` has made for an empty directory, if any.
+    """
+    if directory.damage is not None:
+        disk = Disk.DAMAGED
+    elif directory.cluster_id is not None:
+        disk = Disk.HAS_DATA
+    elif decision is not None:
+        return decision.step
+    else:
+        # `--auto-join` decides for every directory that has no commit log.
+        disk = Disk.LOG_ONLY if settings.auto_join else Disk.EMPTY
+    return decide_start(own_facts(settings, disk)).step
 
 
 async def join_if_needed(
+    step: Step,
     settings: NodeSettings,
     directory: DataDirectory,
     dependencies: NodeDependencies,
     calls: Calls | None = None,
 ) -> None:
-    """Waits for the cluster to assign a replica id, if this node must join or rejoin.
+    """Waits for the cluster to assign a replica id, if the node's first `step` needs one.
 
     `calls` gets the calls of members to this node meanwhile. Raises
     ConfigurationError if the cluster refuses.
     """
-    step = first_step(settings, directory)
     if step is Step.JOIN:
         await _join(settings, directory, dependencies)
     elif step in REJOINING_STEPS:
@@ -173,10 +183,7 @@ async def _request_place(
         query = RejoinQuery(directory.node_id, replica, old, incarnation, level)
         requester = rejoin_requester(query, dependencies.open_channel, origin)
         return Step.REJOIN, await requester.request_until_decided(endpoints, dependencies.random)
-    # Data that have lost their identity prove as little as an empty disk. But the node never gives
-    # them up merely because the cluster does not list it.
-    may_join = settings.auto_join and damage is None
-    facts = replace(own_facts(settings, Disk.EMPTY), rejoin=True, auto_join=may_join)
+    facts = own_facts(settings, Disk.EMPTY if damage is None else Disk.DAMAGED_WITHOUT_ID)
     return await _arrive(
         partial(ArrivalCheck(facts, dependencies.open_channel, calls).survey, endpoints),
         lambda step: empty_node_requester(step, settings, incarnation, dependencies, origin),

@@ -55,9 +55,8 @@ class NodeProcess:
         settings = machine.settings.model_copy(update={"rejoin": machine.rejoins})
         dependencies = self._environment.dependencies(loop)
         try:
-            if settings.auto_join:
-                settings = await resolve_auto_join(settings, dependencies)
-            node = await Node.start(settings, dependencies)
+            settings, decision = await resolve_auto_join(settings, dependencies)
+            node = await Node.start(settings, dependencies, decision)
         except (KVStoreError, OSError) as problem:
             return self._on_start_failed(problem)
         machine.running = node
