@@ -21,6 +21,8 @@ from tests.simulation.gateways.site import Connection, Gateway, a_stage_for_gate
 TIMEOUT_S = 1.0
 SETTLE_S = 3.0
 KEYS = 6
+JUDGED_MIN = 21
+_REPEATS_MAX = 3
 MODES = (
     "ON",
     "ON OPTIN",
@@ -155,6 +157,10 @@ def run_seed(seed):
             clients = [each for each in clients if each.gateway.is_alive]
             if clients:
                 judged += _run_round(random, witness, clients, fault)
+            # A late FLUSHDB leaves little to judge, so the round without a fault may repeat.
+            for _ in range(0 if fault else _REPEATS_MAX):
+                if judged < JUDGED_MIN:
+                    judged += _run_round(random, witness, clients, fault)
     return judged
 
 

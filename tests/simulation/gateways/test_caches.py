@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.gateways.caches import run_seed
+from tests.simulation.gateways.caches import JUDGED_MIN, run_seed
 
 SEEDS_IN_CI = 3
 SEEDS = [pytest.param(n, marks=[pytest.mark.chaos] * (n >= SEEDS_IN_CI)) for n in range(60)]
@@ -12,4 +12,4 @@ SEEDS = [pytest.param(n, marks=[pytest.mark.chaos] * (n >= SEEDS_IN_CI)) for n i
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_cache_stays_stale(seed):
-    assert run_seed(seed) > 20
+    assert run_seed(seed) >= JUDGED_MIN
