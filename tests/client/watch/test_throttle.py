@@ -126,6 +126,6 @@ async def test_new_watches_that_keep_restarting_the_poll_do_not_starve_it_of_pro
     monkeypatch.setattr(PollThrottle, "wait_ms", lambda *_: 60_000)
     async with kv.watch(key):
         await until(lambda: bool(long_polls(cluster)))
-        await asyncio.sleep(0.06)
+        await asyncio.sleep(0.1)  # the suggested wait, and the error of a coarse clock
         async with kv.watch(cluster.keys_of(0, 2)[1]):
             await until(lambda: long_polls(cluster)[-1].wait_ms == WAIT_MS)
