@@ -13,7 +13,8 @@ from kvstore.cli.fast.short_settings import seed_nodes_of
 from kvstore.net.http2 import frames
 
 _OTHER_NODES: Final = {"n2": "127.0.0.1:7002", "n3": "127.0.0.1:7003"}
-_LOOPBACK_HOSTS: Final = ("127.0.0.1", "localhost", "[::1]")
+_USUAL_LOCAL_HOSTS: Final = ("127.0.0.1", "localhost", "[::1]")
+"""Other loopback addresses are chosen on purpose, and never for the cluster of `local up`."""
 _CONNECT_TIMEOUT_S: Final = 3.0
 """Windows takes 2 s to report a refused connection. An open port accepts at once."""
 _CALL_S_MAX: Final = 2.0
@@ -25,7 +26,7 @@ _SILENT_S_MIN: Final = 1.0
 def is_refused_locally(endpoint: str) -> bool:
     """Returns whether `endpoint` is a port of this machine that refuses connections."""
     host, _colon, port = endpoint.rpartition(":")
-    if host in _LOOPBACK_HOSTS:
+    if host in _USUAL_LOCAL_HOSTS:
         try:
             socket.create_connection((host.strip("[]"), int(port)), _CONNECT_TIMEOUT_S).close()
         except OSError as problem:

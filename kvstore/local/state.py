@@ -113,6 +113,7 @@ def has_cluster(folder: Path) -> bool:
 
 def leads_to(folder: Path, endpoints: str) -> bool:
     """Returns whether one of `endpoints` is a node of the local cluster in `folder`."""
+    # Local nodes listen only on 127.0.0.1, so other loopback addresses, such as ::1, miss them.
     named = split_list(re.sub(r"\b(localhost|0\.0\.0\.0):", "127.0.0.1:", endpoints))
     return has_cluster(folder) and any(
         node.address in named for node in read_state(folder).nodes.values()

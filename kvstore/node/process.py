@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 import signal
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -30,6 +29,7 @@ from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT
 from kvstore.node.systemd import SystemdNotifier
 from kvstore.parsing.misspelt import unknown_variables
+from kvstore.parsing.values import is_loopback
 from kvstore.replica.disk.prefetch import READER_THREADS
 from kvstore.security.expiry import CertificateExpiry
 from kvstore.security.login import NO_LOGIN, Login
@@ -56,7 +56,6 @@ EXIT_STOPPED: Final = 0
 EXIT_FAILED: Final = 70
 """The node exited on its own: a disk failed, data are damaged or an invariant broke."""
 
-_LOOPBACK: Final = re.compile(r"127\.|localhost:|\[::1\]:")
 _CLOCK: Final = SystemClock()
 _log = structlog.get_logger("kvstore.node")
 
@@ -295,8 +294,7 @@ def run(
     succeed. Logs other operational errors.
     """
     os.umask(0o077)  # RocksDB keeps creating files, world-readable by default
-    configure_logging(settings.log_level, as_json=settings.log_json)
-    _log_unknown_variables()
+    _start_logging(settings)
     for reason in overrides:
         _log.warning("a setting in the file is ignored", reason=reason)
     spans = _open_span_exporter(settings, clock)
@@ -320,14 +318,15 @@ def check(settings: NodeSettings) -> None:
 
     Raises ConfigurationError if a node could not start with them.
     """
-    configure_logging(settings.log_level, as_json=settings.log_json)
-    _log_unknown_variables()
+    _start_logging(settings)
     _open_certificate_monitor(settings)
     if spans := _open_span_exporter(settings, _CLOCK):
         spans.close()
 
 
-def _log_unknown_variables() -> None:
+def _start_logging(settings: NodeSettings) -> None:
+    """Configures the log, and warns of environment variables that look like misspelt settings."""
+    configure_logging(settings.log_level, as_json=settings.log_json)
     for reason in unknown_variables(os.environ, NodeSettings.model_fields):
         _log.warning("a variable is not known", reason=reason)
 
@@ -351,7 +350,7 @@ def _open_certificate_monitor(settings: NodeSettings) -> CertificateMonitor | No
         from kvstore.node.certificate_watch import CertificateMonitor  # noqa: PLC0415 - loads much
 
         return CertificateMonitor(files, settings.tls_version_min, settings.node_id)
-    if not _LOOPBACK.match(settings.listen):
+    if not is_loopback(settings.listen):
         _log.warning(
             "connections are not encrypted, and other machines can reach the node: run it"
             " only in a network that you trust, or give --tls-cert, --tls-key and --tls-ca",

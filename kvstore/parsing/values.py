@@ -78,6 +78,11 @@ def checked_address(text: str) -> str:
     raise ValueError(f"{text!r} is not host:port; write {advice}")
 
 
+def is_loopback(address: str) -> bool:
+    """Returns whether the host of `address`, which is "host:port", is this machine's loopback."""
+    return address.startswith(("127.", "localhost:", "[::1]:"))
+
+
 def _is_address(text: str) -> bool:
     found = _ADDRESS.fullmatch(text)
     return found is not None and 1 <= int(found[2][:6]) <= _PORT_MAX

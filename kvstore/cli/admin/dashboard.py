@@ -6,17 +6,15 @@ import os
 import sys
 from argparse import Namespace
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser
 from kvstore.console.printing import print_message
+from kvstore.parsing.values import is_loopback
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
-
-
-_LOOPBACK_URL_PARTS: Final = ("//127.", "//localhost:", "//[::1]:")
 
 
 def add_dashboard(parser: Parser) -> None:
@@ -69,7 +67,7 @@ def _dashboard(options: Options, args: Namespace) -> None:
             sys.stdout.flush()
             if args.listen is None and DEFAULT_LISTEN not in address:
                 print_message(f"{DEFAULT_LISTEN} is taken: the page has the next free port")
-            if not any(here in address for here in _LOOPBACK_URL_PARTS):
+            if not is_loopback(address.partition("//")[2]):
                 print_message("anyone who can reach this address can see the page")
             print_message("the dashboard runs until Ctrl-C")
             if not args.no_browser and _has_display():

@@ -21,7 +21,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
 from typing import Any, Final
@@ -46,6 +45,7 @@ from kvstore.net.http2.connecting import any_succeeds, wait_unless_busy
 from kvstore.net.http2.keep_alive import PeerDelay
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
+from kvstore.parsing.values import is_loopback
 
 HEAD_START_S: Final = 0.1
 """A node's own address is tried for this long before the user's endpoints are."""
@@ -61,7 +61,6 @@ _GRACE_TUNNELS: Final = 2
 connection gets _GRACE_S, and this many times as long as opening the tunnel took."""
 _CHECK_TIMEOUT_S: Final = 3.0
 
-_LOOPBACK: Final = re.compile(r"127\.|localhost:|\[::1\]:")
 
 IsSuspected = Callable[[str], bool]
 """Returns whether the node at an address is suspected to be down and should be avoided."""
@@ -238,7 +237,7 @@ class NodeConnection:
         If the user's endpoints differ from the addresses in the cluster map, the node may be on
         another machine, while its loopback address leads to the client's own machine.
         """
-        return self.address in self._fallback_routes.targets and bool(_LOOPBACK.match(self.address))
+        return self.address in self._fallback_routes.targets and is_loopback(self.address)
 
     def _is_open(self) -> bool:
         route = self._route
