@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvstore.cluster.errors import REPLACED, UNKNOWN_TO_RECOVERY
 from kvstore.cluster.ids import META_GROUP, MemberId, NodeId, ReplicaId, member_of
 from kvstore.cluster.levels import ELASTIC, READ_ONLY_PREFIXES
 from kvstore.cluster.partition.map import ClusterMap
@@ -24,6 +23,7 @@ from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.storage import NodeStorage
 from kvstore.replica.log.log_store import LogStore, entries_after
+from kvstore.service.peer.rejection import Cause, HandshakeRejection
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 
@@ -116,7 +116,7 @@ def record_cluster(
 
 
 def incarnation_ended_error(
-    reason: str, directory: DataDirectory, folder: Path
+    rejection: HandshakeRejection, directory: DataDirectory, folder: Path
 ) -> IncarnationEnded:
     """Returns the error, with advice, for a node whose peers have recorded a different random id
     (incarnation) for the data in `folder`.
@@ -124,12 +124,12 @@ def incarnation_ended_error(
     if directory.cluster_id is None:
         advice = f"this node's data in {folder} were lost. Start it with --rejoin"
         advice += " to replace them"
-    elif UNKNOWN_TO_RECOVERY in reason:
+    elif rejection.cause is Cause.UNKNOWN_TO_RECOVERY:
         advice = f"the data in {folder} may be newer than the cluster's. Keep them, and start with"
         advice += " another directory and --join"
     else:
         advice = f"the data in {folder} are no longer usable. Move them away, and start with"
         advice += " --rejoin to replace them, or with --join if the node was removed"
-        if REPLACED in reason:
-            return ReplicaReplaced(f"{reason}: {advice}")
-    return IncarnationEnded(f"{reason}: {advice}")
+        if rejection.cause is Cause.REPLACED:
+            return ReplicaReplaced(f"{rejection.message}: {advice}")
+    return IncarnationEnded(f"{rejection.message}: {advice}")

@@ -3,6 +3,7 @@
 import pytest
 
 from kvstore.cluster import errors
+from kvstore.service.peer.rejection import Cause, rejection_from_peer
 
 # Add a row when a reader begins to look for a phrase, and never change one.
 READ_BY_RELEASES = {
@@ -29,3 +30,16 @@ READ_BY_RELEASES = {
 @pytest.mark.parametrize(("name", "phrase"), READ_BY_RELEASES.items(), ids=READ_BY_RELEASES)
 def test_a_phrase_that_a_release_reads_keeps_its_words(name, phrase):
     assert getattr(errors, name) == phrase
+
+
+@pytest.mark.parametrize(
+    ("message", "cause"),
+    [
+        ("node n2 runs on an outdated copy of its data", Cause.OUTDATED_COPY),
+        ("cluster c was recovered by nodes that did not know this one", Cause.UNKNOWN_TO_RECOVERY),
+        ("cluster c has replaced replica 2 by another", Cause.REPLACED),
+        ("cluster c knows replica 2 by another incarnation", Cause.OTHER),
+    ],
+)
+def test_the_rejection_of_a_released_peer_has_its_cause(message, cause):
+    assert rejection_from_peer(message).cause is cause

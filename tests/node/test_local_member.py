@@ -29,6 +29,7 @@ from kvstore.node.local_member import (
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.service.peer.rejection import rejection_from_peer
 from tests.cluster.partition.maps import map_of
 from tests.service.admin.test_rejoin import GRANTED, Nodes, Responder, fails
 
@@ -338,7 +339,6 @@ def test_the_error_for_an_ended_incarnation_explains_how_to_rejoin(
     start = Start()
     if took_part:
         start.record_identity(2)
-    over = incarnation_ended_error(
-        "replica 2 is registered with another incarnation", start.open(), Path(PATH)
-    )
+    rejection = rejection_from_peer("replica 2 is registered with another incarnation")
+    over = incarnation_ended_error(rejection, start.open(), Path(PATH))
     assert str(over) == f"replica 2 is registered with another incarnation: {advice}"

@@ -23,6 +23,7 @@ from typing import Final
 
 import structlog
 
+from kvstore.client.admin.status import is_outdated
 from kvstore.client.admin.status_fetch import leaders_in
 from kvstore.client.transport.channel import STATUS, try_call_nodes
 from kvstore.cluster.errors import OUTDATED_COPY
@@ -38,7 +39,8 @@ from kvstore.node.peers import Peers
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.host import Host
 from kvstore.service.admin.rejoin import why_groups_need
-from kvstore.service.peer.handshake import describe_removal
+from kvstore.service.peer.handshake import reject_removed
+from kvstore.service.peer.rejection import HandshakeRejection
 
 _INTERVAL_MS: Final = 1000
 _ADVICE: Final = (
@@ -61,9 +63,9 @@ class OutdatedGuard:
         settings: NodeSettings,
         dependencies: NodeDependencies,
         uptime_s: Callable[[], float],
-        on_removed: Callable[[str], None],
+        on_removed: Callable[[HandshakeRejection], None],
     ) -> None:
-        """Call this before any link to a peer opens. `on_removed` gets the reason if the cluster
+        """Call this before any link to a peer opens. `on_removed` is called if the cluster
         has replaced or removed the node."""
         self._host = host
         self._peers = peers
@@ -153,7 +155,7 @@ class OutdatedGuard:
         if node is not None:
             await self._give_way(newest, node)
         elif newest.has_replaced(self._peers.me):
-            self._on_removed(describe_removal(newest, self._peers.me))
+            self._on_removed(reject_removed(newest, self._peers.me))
 
     async def _fetch_newest_map(self, own: ClusterMap) -> ClusterMap | None:
         """Returns the newest map that a peer has, unless that map has missed a recovery."""
@@ -197,9 +199,9 @@ class OutdatedGuard:
 
     def _is_own(self, status: admin_pb2.StatusResponse, earliest_s: float) -> bool:
         """Returns whether `status` is this process's. Machines that boot together have similar
-        uptimes, but only an outdated copy reports the refusal."""
+        uptimes, but a current node does not report that it is outdated."""
         is_as_old = earliest_s <= status.uptime_s <= self._uptime_s()
-        return is_as_old and self.refusal in status.warnings
+        return is_as_old and is_outdated(status)
 
     def _exit(self, finding: str) -> None:
         self._host.fail(

@@ -47,6 +47,7 @@ from kvstore.node.storage import NodeStorage
 from kvstore.replica.log.log_store import entries_after
 from kvstore.replica.replica import Replica
 from kvstore.security.requirements import SecurityRequirements
+from kvstore.service.peer.rejection import rejection_from_peer
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, service_methods
 from kvstore.storage.apply.applier import apply_batch
 from kvstore.storage.apply.meta_machine import MetaStateMachine
@@ -183,7 +184,8 @@ class _FrozenNode:
         finally:
             calls.cancel()
         if not (recovery.mark and recovery.mark.plan):
-            raise incarnation_ended_error(refusals[0], directory, self.settings.data_dir)
+            rejection = rejection_from_peer(refusals[0])
+            raise incarnation_ended_error(rejection, directory, self.settings.data_dir)
 
     async def carry_out_plan(self, storage: NodeStorage, mark: RecoveryMark) -> None:
         """Rewrites the state of each group according to the recovery plan in `mark`.

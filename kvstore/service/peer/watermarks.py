@@ -33,7 +33,7 @@ from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.partition.meta import why_data_is_needed
 from kvstore.cluster.watermarks import LogProgress, Verdict, Watermark, compare
 from kvstore.net.wire.peer import PeerHandshake
-from kvstore.service.peer.rejection import HandshakeRejection
+from kvstore.service.peer.rejection import Cause, HandshakeRejection
 
 _LEADER_WAIT_S: Final = 15.0
 """How long a witness waits for its own cluster, before it takes one at new addresses for that."""
@@ -147,7 +147,7 @@ class PeerWatermarks:
                     return self._give_up_watermark(sender, f"{name} at {address} ({doubt})")
                 return HandshakeRejection(reason)
         self.refused[sender] = f"{reason} at {address}" if address else reason
-        return HandshakeRejection(reason, is_permanent=True)
+        return HandshakeRejection(reason, is_permanent=True, cause=Cause.OUTDATED_COPY)
 
     def _doubted_for_s(self, sender: ReplicaId) -> float:
         """Returns the time since the first call for `sender` after its last accepted handshake."""

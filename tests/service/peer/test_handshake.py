@@ -66,7 +66,7 @@ class HandshakeHarness:
             initial_nodes=nodes,
             cluster_id=lambda: cluster_id if cluster_map is None else cluster_map.cluster_id,
             has_recent_contact=lambda peer: peer in self.in_contact,
-            on_incarnation_mismatch=self.unknown.append,
+            on_incarnation_mismatch=lambda rejection: self.unknown.append(rejection.message),
             watermarks=PeerWatermarks(
                 LogProgress((Run(1, 1),), 0),
                 {},
@@ -232,7 +232,7 @@ def test_a_node_checks_its_own_incarnation_against_the_map(
     cluster_map: ClusterMap, wrong: str | None
 ) -> None:
     said = HandshakeHarness(cluster_map=cluster_map).handshakes.check_own_incarnation()
-    assert said is None if wrong is None else wrong in str(said)
+    assert said is None if wrong is None else wrong in said.message
 
 
 def test_a_second_process_with_the_same_data_is_rejected_while_the_first_is_alive() -> None:
