@@ -88,8 +88,10 @@ def peer_certificate_validity_s(connection: ssl.SSLObject) -> tuple[float, float
     """Returns the Unix times between which the peer's certificate is valid. The peer must have
     one."""
     certificate: Any = connection.getpeercert()
-    to_seconds = ssl.cert_time_to_seconds
-    return to_seconds(certificate["notBefore"]), to_seconds(certificate["notAfter"])
+    begins_s = 0
+    with suppress(ValueError):  # Go's default start is in the year 1, which ssl cannot parse
+        begins_s = ssl.cert_time_to_seconds(certificate["notBefore"])
+    return begins_s, ssl.cert_time_to_seconds(certificate["notAfter"])
 
 
 def node_certificate_error(connection: ssl.SSLObject | ssl.SSLSocket) -> str:

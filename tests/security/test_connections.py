@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -23,6 +24,7 @@ from kvstore.net.http2.handler import Handler
 from kvstore.security import certificates
 from kvstore.security.caller import Caller
 from kvstore.security.tls import Tls, TlsCredentials
+from kvstore.security.tls_contexts import peer_certificate_validity_s
 from kvstore.service.peer.peer_service import ROUNDS
 from kvstore.service.rpc import handshakes, listener
 from tests.net.http2.support import OPTIONS, path
@@ -168,6 +170,13 @@ async def test_an_expired_certificate_is_reported_as_expired(tmp_path: Path) -> 
         said = await direct_error(port, own.of("ada"))
         assert "the certificate given here has expired, says the node: renew it" in said
         assert await grpcio_error(port, own.files("ada"))
+
+
+def test_a_user_certificate_may_be_valid_since_the_year_1() -> None:
+    """Go issues such a certificate if its template has no NotBefore. `cryptography` cannot."""
+    times = {"notBefore": "Jan  1 00:00:00 1 GMT", "notAfter": "Jan  1 00:00:00 2030 GMT"}
+    connection: Any = SimpleNamespace(getpeercert=lambda: times)
+    assert peer_certificate_validity_s(connection) == (0, 1_893_456_000)
 
 
 async def test_a_server_of_the_same_ca_that_is_not_a_node_is_rejected(
