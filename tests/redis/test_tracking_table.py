@@ -51,6 +51,27 @@ def test_a_key_that_is_read_while_all_caches_are_emptied_is_invalidated_after_th
     assert (sent, table.readers) == ([None, [b"key"]], {})
 
 
+def test_the_own_writes_of_a_pipeline_are_invalidated_in_linear_time():
+    compared = []
+
+    class Name(bytes):
+        __hash__ = bytes.__hash__
+
+        def __eq__(self, other):
+            compared.append(other)
+            return bytes(self) == other
+
+    table, sent = TrackingTable(LAYOUT, TableBudget()), []
+    tracker = a_tracker(table, sent.extend)
+    names = [b"%d" % number for number in range(300)]
+    keys = [LAYOUT.key(0, name) for name in names]
+    table.end(begin(table, tracker, *keys))
+    table.invalidate(keys, pipeline := begin(table, tracker))
+    table.end_write(pipeline, map(Name, names))
+    assert len(compared) < 10 * len(names)
+    assert sent == names
+
+
 def a_table_with_a_listener():
     """Returns a table that watches database 0, and what its tracker of all prefixes is sent."""
     table, sent = TrackingTable(LAYOUT, TableBudget()), []

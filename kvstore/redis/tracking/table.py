@@ -73,6 +73,8 @@ class TrackedRequest:
     """The stored keys that the request has committed."""
     held: list[Invalidation] = field(default_factory=list)
     """The invalidations that the request's own tracker gets after the reply."""
+    held_names: set[bytes] = field(default_factory=set)
+    """The names in `held`, for lookups: a pipeline may hold tens of thousands."""
     sent_early: set[bytes] = field(default_factory=set)
     """The names in `held` that were sent after the reply of their own command of a pipeline."""
     is_overdue: bool = False
@@ -207,7 +209,7 @@ class TrackingTable:
         """Sends the held invalidations of `names`. Call it right after the reply of a write in a
         pipeline, because the client may read its cache before the other replies have arrived."""
         for name in names:
-            if [name] in request.held:
+            if name in request.held_names:
                 request.sent_early.add(name)
                 self._send(request.tracker, [name])
 
@@ -298,6 +300,7 @@ class TrackingTable:
     def _send(self, tracker: Tracker, names: Invalidation, writer: Writer = None) -> None:
         if writer is not None and writer.tracker is tracker and not writer.has_replied:
             writer.held.append(names)
+            writer.held_names.update(names or ())
         elif not tracker.send(tracker, names):
             tracker.has_missed = True
 
