@@ -246,6 +246,8 @@ class Comparison:
     def _of_iterators(self, written: object, read: Iterator[object]) -> Difference | None:
         """Pydantic reads an `Iterable` as an iterator, even if a union has a better member."""
         self.has_iterators = True
+        if isinstance(written, (*_SEQUENCES, Set)):
+            written = iter(written)
         if not isinstance(written, Iterator):
             return Difference(written, read, advice=_DECLARE_A_LIST)
         items = list(read)
@@ -298,6 +300,8 @@ def _are_equal(written: Any, read: Any) -> bool:
         return _have_equal_elements(written, read)
     if isinstance(read, Enum):
         return bool(written == read.value)
+    if isinstance(written, datetime) and isinstance(read, datetime):
+        return _are_same_moment(written, read)
     if isinstance(written, float) and read is None:
         return not isfinite(written)  # a documented exception
     return bool(written != written and read != read)  # noqa: PLR0124 - both are NaN
@@ -308,3 +312,10 @@ def _have_equal_elements(written: Any, read: Any) -> bool:
         return True
     both_are_nan = (written != written) & (read != read)  # noqa: PLR0124
     return bool(((written == read) | both_are_nan).all(axis=None))
+
+
+def _are_same_moment(written: datetime, read: datetime) -> bool:
+    """`==` is false for a time in the hour that repeats when daylight saving time ends."""
+    if written.utcoffset() is None or read.utcoffset() is None:
+        return False
+    return not written - read

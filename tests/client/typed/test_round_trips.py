@@ -255,6 +255,7 @@ def read_back(kind, value):
         (Recent, [Left(3), Left(7), Right(3)], "is a Right, but"),
         (dict[Any, int], {1: 2, "1": 3}, "`[1]` is 2 (int), but would read back as missing"),
         (Message, {"content": "hello"}, "declare a list instead of an `Iterable`"),
+        (Annotated[Iterable[Left | Right], PlainSerializer(list)], [Right(1)], "is a Right, but"),
         (Box[Iterable[Message]], Box(content=iter([{"content": "hi"}])), "not be stored again"),
         (list[Cents], [5], "after the first read, the field `[0]` is 500 (int), but"),
         (list[Later], [datetime(2027, 1, 2, tzinfo=UTC)], "2, 2, 0, tzinfo"),
@@ -322,6 +323,11 @@ def test_an_iterator_is_stored_unless_items_were_taken_from_it():
         read_back(kind, read)
 
 
+@pytest.mark.parametrize("items", [[], [1, 2], (1, 2), {1}])
+def test_a_collection_may_read_back_as_an_iterator_of_its_items(items):
+    assert list(read_back(Annotated[Iterable[int], PlainSerializer(list)], items)) == list(items)
+
+
 REPEATED_HOUR = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
 
 
@@ -353,6 +359,18 @@ REPEATED_HOUR = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Be
 )
 def test_a_value_that_keeps_its_meaning_is_stored(kind, value, stored):
     assert json.loads(Codec.of(kind).encoded("value", value)) == stored
+
+
+@dataclass
+class Shipment:
+    sent_at: datetime | None = field(default=None, init=False)
+
+
+@pytest.mark.parametrize("at", [REPEATED_HOUR, REPEATED_HOUR.replace(fold=0)])
+def test_a_field_without_init_may_hold_a_time_in_the_repeated_hour(at):
+    shipment = Shipment()
+    shipment.sent_at = at
+    assert read_back(Shipment, shipment).sent_at.timestamp() == at.timestamp()
 
 
 def test_fields_without_init_are_stored_whole():
