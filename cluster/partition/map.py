@@ -274,7 +274,7 @@ class ClusterMap:
     def replicas_of(self, partition: PartitionId) -> tuple[ReplicaId, ...]:
         """Returns the replicas of `partition`, preferred leader first. Raises IndexError if
         unknown."""
-        if partition < 0:
+        if partition < 0:  # a negative index would count from the end
             raise IndexError(f"partition {partition}")
         return self.partitions[partition].replicas
 
@@ -319,6 +319,7 @@ def _check_level_zero(cluster_map: ClusterMap) -> None:
         or cluster_map.is_paused
         or cluster_map.recovery_index
         or any(node.zone or node.weight != 1 or node.is_draining for node in cluster_map.nodes)
+        # A member id above REPLICA_MAX contains a member epoch.
         or any(info.is_moving or max(info.members) > REPLICA_MAX for info in cluster_map.partitions)
     ):
         raise InvalidMap(
@@ -359,6 +360,7 @@ def _check_partitions(
             raise InvalidMap(
                 f"partitions: {info.partition} is at position {number}; they must be in order"
             )
+        # A founder may have left the cluster since, so it need not be one of `nodes`.
         for founder in info.founders:
             if not 1 <= founder < next_replica:
                 raise _out_of_range_error(

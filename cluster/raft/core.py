@@ -111,6 +111,8 @@ class Raft:
         election timeout, so that a retry can succeed.
         """
         leader = self._require_leader()
+        # Wake first: the leader must not judge its peers by contacts from before the quiet period,
+        # and a rejected change must leave the group awake for the retry.
         if self._state.quiet:
             self.wake()
         return leader.propose_membership(change)
@@ -157,6 +159,7 @@ class Raft:
         index, `commit`. After a result of False, a regular heartbeat resolves the mismatch.
         """
         state = self._state
+        # A confirmation vouches for the term, and a crash would undo a term that is not persisted.
         if state.term != term or state.leader != leader or state.has_unpersisted_vote:
             return False
         self._roles.follower.on_commit(leader, commit)
@@ -168,6 +171,8 @@ class Raft:
         state, leader = self._state, self._roles.leader
         if state.leader is None or state.has_unpersisted_vote:
             return None
+        # Until a leader has committed in its own term, its commit index may miss entries of earlier
+        # terms. Leaving out the configuration keeps that index from being used for reads.
         configuration = state.configuration if leader is not None and leader.has_committed else None
         return Allegiance(group, state.replica, state.term, state.leader, configuration)
 
@@ -218,6 +223,7 @@ class Raft:
         state = self._state
         leader = self._roles.leader
         if state.quiet:
+            # Only heartbeats repeat a lost leadership check, so a late check wakes the group.
             if leader is None or not leader.reads.tick_quietly():
                 return
             self.wake()
@@ -226,13 +232,17 @@ class Raft:
                 raise ValueError("leases need the time of each tick")
             state.protection.tick(now_us)
         if leader is None:
+            # The timer stands still while a vote waits for the disk. Otherwise this replica would
+            # start another election, and depose the winner of the one that it has voted in.
             if not state.is_casting_vote and state.timer.tick():
                 if state.may_campaign:
                     if not state.lease_forbids_vote_for(state.replica):
                         self._roles.campaign()
                 elif not state.has_vote:
+                    # A non-voter never campaigns. A voter that is installing a snapshot keeps
+                    # ticking, so that it can campaign afterwards.
                     state.quiet = True
-        elif not leader.tick():
+        elif not leader.tick():  # check-quorum has failed
             self._roles.become_follower(state.term, None)
 
     def request_heartbeats(self) -> None:
@@ -280,11 +290,14 @@ class Raft:
         if message.to != state.replica or message.sender == state.replica:
             return
         term = message.term
+        # A late response to a heartbeat must not wake a group that has just become quiet.
         if state.quiet and not (term == state.term and isinstance(message, HeartbeatResponse)):
             self.wake()
             if state.leader is not None and state.leader not in (state.replica, message.sender):
-                # A refused pre-vote changes nothing, except that it wakes the leader.
+                # This follower now expects heartbeats, and would help to replace a leader that
+                # stayed quiet. A refused pre-vote wakes the leader, and changes nothing else.
                 state.send(VoteResponse(state.replica, state.leader, state.term, False, True))
+        # Votes have their own rules for terms, because a pre-vote names a term that has not begun.
         if isinstance(message, VoteRequest):
             self._roles.on_vote_request(message)
         elif isinstance(message, VoteResponse):
@@ -302,7 +315,7 @@ class Raft:
                 roles.follower.on_heartbeat(message)
             elif isinstance(message, SnapshotRequest):
                 roles.follower.on_snapshot(message)
-            elif state.may_campaign:
+            elif state.may_campaign:  # the message is a TimeoutNow
                 roles.campaign(handover=True)
 
     def _respond_to_stale_leader(self, message: Message) -> None:
@@ -333,6 +346,7 @@ class Raft:
         if leader is not None:
             if state.quiet and leader.reads.has_work:
                 self.wake()  # heartbeats confirm these reads
+            # Messages are built only now, so that all new proposals and reads share them.
             leader.send_pending(now_us)
         state.ready_number += 1
         snapshot = log.take_snapshot(state.ready_number) if log.snapshot is not None else None
@@ -344,7 +358,7 @@ class Raft:
         if leader is not None:
             read_states = leader.reads.take()
             if committed:
-                leader.release(committed)
+                leader.release(committed)  # makes room for proposals under `uncommitted_bytes_max`
         must_sync = must_sync or bool(entries) or snapshot is not None
         bundle = Ready(  # keywords would make this call much slower
             state.ready_number,
@@ -377,7 +391,8 @@ class Raft:
         self._log.on_persisted(number)
         leader = self._roles.leader
         if leader is not None and self._log.persisted > self._log.commit:
-            # This cannot commit the leader's own removal, which does not wait for its disk.
+            # No step-down can be due afterwards: a leader's removal does not wait for its own disk,
+            # so only a peer's response can commit it.
             leader.advance_commit()
 
     def on_applied(self, index: Index) -> None:

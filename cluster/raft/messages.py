@@ -141,7 +141,8 @@ class AppendResponse:
 
 @dataclass(init=False, slots=True, unsafe_hash=True)
 class HeartbeatRequest:
-    """Asserts leadership. `commit` never exceeds the receiver's match index."""
+    """Asserts leadership. `commit` never exceeds the receiver's match index, beyond which the
+    receiver's log may still hold entries of other leaders."""
 
     sender: MemberId
     to: MemberId

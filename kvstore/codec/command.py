@@ -398,6 +398,7 @@ def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
     command_format, flags, rules, count, client, sequence, lowest, opened_after, clock_ms = (
         _HEADER.unpack_from(data)
     )
+    # Applying a later release's command by this release's rules would make the replicas diverge.
     if command_format != COMMAND_FORMAT or flags & ~(_TIMED | _KNOWS_INTENTS) or rules > RULES:
         raise CodecError(
             f"command format {command_format}, flags {flags}, rules {rules} are not known here"
@@ -416,6 +417,7 @@ def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
     arguments, position = decode_list(data, position, operations_max)
     if not len(kinds) == len(keys) == len(arguments) == count or position != len(data):
         raise CodecError("a command's lists differ in length or are followed by more bytes")
+    # `translate` deletes the kinds that may share a command. Only a lone HISTORY may be left.
     if kinds.translate(None, _KINDS) and kinds != HISTORY_KINDS:
         raise CodecError("a command has an operation that is not known here")
     timed, knows_intents = bool(flags & _TIMED), bool(flags & _KNOWS_INTENTS)

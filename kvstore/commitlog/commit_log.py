@@ -123,12 +123,14 @@ class CommitLog:
         try:
             if recovered is not None:
                 log._resume(files, recovered)
+            # Before `_resume`, the store knows no segments, and would discard them as leftovers.
             log._store.clean_up_files()
             if recovered is None:
                 log._begin_segment(0)
             # Create the mark only after a segment: a mark alone means that segments were lost.
             log._mark = SyncMark(files, folder)
             log._update_sync_mark()
+            # An open segment stays readable even if another program deletes its file.
             log._readers.hold(log._store.headers)
         except BaseException:
             log._close_files()
@@ -161,7 +163,7 @@ class CommitLog:
         writer = self._writer
         if writer is None or self._store.has_spare:
             return writer is not None
-        return 2 * writer.end < writer.capacity
+        return 2 * writer.end < writer.capacity  # `preallocate` creates no spare in the first half
 
     @property
     def oldest_segment(self) -> int:
@@ -203,8 +205,11 @@ class CommitLog:
             self.shortage = _shortage_in(refused)
             raise
         except BaseException as problem:
+            # After any other error, it is unknown how much of the batch has reached the disk.
             raise self._fail(problem) from problem
         self.shortage = ""
+        # If the records were tracked before the write, a new segment would repeat the sticky ones
+        # even if their batch was refused.
         for record in records:
             self._track_sticky(record)
         return positions
@@ -320,9 +325,11 @@ class CommitLog:
         try:
             positions = writer.append(records, self._next_batch)
         except ResourceExhausted:
+            # The writer has truncated the segment to cut off the partial batch.
             self._store.record_size(writer.header.segment, writer.size)
             raise
         self._next_batch += 1
+        # If the mark were ahead of the sync, recovery would mistake a torn write for damage.
         writer.sync()
         self._update_sync_mark()
         self.syncs += 1
@@ -372,15 +379,19 @@ class CommitLog:
         checkpoint = list(self._sticky.values())
         writer = self._store.create_segment(self._next_batch, checkpoint, needed, size)
         previous, self._writer = self._writer, writer
+        # Seal only now that the new segment is durable: recovery takes a seal without a successor
+        # to mean that a segment was lost.
         if previous is not None:
             try:
                 previous.seal(self._next_batch)
             finally:
                 previous.close()
-        if checkpoint:
+        if checkpoint:  # the checkpoint is the first batch of the new segment
             self._next_batch += 1
             self._update_sync_mark()
         self.syncs += 1
+        # Released segments can go only now, because recovery requires every segment from the oldest
+        # one that the newest header names.
         for segment in self._store.released():
             self._readers.close_segment(segment)
         self._store.drop_released()
@@ -402,6 +413,8 @@ class CommitLog:
         file = files.open(self._readers.path(header.segment))
         writer = SegmentWriter(file, header, recovered.last.end, file.size())
         self._writer = writer
+        # The last batch may exist only in the page cache. A sync alone would not do, because an
+        # earlier, failed sync may have marked its pages as clean.
         writer.rewrite(recovered.last.last_batch_offset)
         self.syncs += 1
         if not recovered.tail.is_blank:

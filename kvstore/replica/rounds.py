@@ -62,6 +62,8 @@ class Rounds(HostPart):
         """Runs and times one main loop iteration: proposes, persists, sends, applies, reads."""
         began_s = self._shared.monotonic_s()
         self.count += 1
+        # New entries could not be written during a log write, so proposals wait and share the next
+        # sync. They also wait while the engine refuses entries, because they could not be applied.
         if self.proposer.has_writes and not self.pipeline.is_busy and not self.applies.is_refused:
             self.proposer.propose()
             if self._traces is not None:
@@ -71,12 +73,14 @@ class Rounds(HostPart):
         dirty = self._scheduler.take_dirty()
         awake = self._scheduler.awake
         for group, replica in dirty.items():
+            # Reads come first, so that this `Ready` has any heartbeats that their check needs.
             if replica.waiting_reads:
                 self.proposer.request_read_index(replica, now_us)
             if replica.core.has_ready:
                 self._process_ready(replica, now_us)
             if group not in awake and not replica.core.is_quiet:
-                awake[group] = replica
+                awake[group] = replica  # the group has woken, and needs ticks again
+        # Write and send before applying, so that the disk and the peers work in the meantime.
         self.pipeline.flush()
         self.parts.checks.send()
         if self._merged_scans.arrived:
@@ -90,6 +94,7 @@ class Rounds(HostPart):
             self._merged_scans.serve_applied()
         self.parts.range_reads.begin_turn()
         if was_behind:
+            # Entries left over from earlier rounds may belong to groups that are not in `dirty`.
             self._schedule_ready_reads()
         took_s = self._shared.monotonic_s() - began_s
         self._longest_s = max(self._longest_s, took_s)
@@ -101,6 +106,7 @@ class Rounds(HostPart):
         for replica in list(self._scheduler.awake.values()):
             if replica.is_leader:
                 replica.core.request_heartbeats()
+                # The `Ready` may also bring entries to write or apply, so a round must follow.
                 self._scheduler.mark_dirty(replica)
                 if replica.core.has_ready:
                     self._process_ready(replica, now_us)
@@ -130,12 +136,14 @@ class Rounds(HostPart):
         if ready.messages:
             self._send(replica, ready.messages)
         settled = self.pipeline.add(group, ready)
-        if settled is not None:
+        if settled is not None:  # there is nothing to write, and no earlier write to wait for
             self._complete_ready(replica, settled)
         if ready.committed:
             self.applies.add(group, ready.committed)
             if self._traces is not None:
                 self._traces.on_committed(group, ready.committed)
+        # A `Ready` may leave committed entries for the next one. But while the group's backlog
+        # waits for the disk, no round could take them, and the loop would spin.
         if core.has_ready and not self.applies.has_backlog_at_disk(group):
             self._scheduler.mark_dirty(replica)
 
@@ -164,12 +172,13 @@ class Rounds(HostPart):
             self._serve(replica)
             if replica.has_ready_reads:  # a long scan, which lets others have their turn
                 unfinished.append(replica)
+        # These replicas are marked last, so that they queue behind those that were not reached.
         for replica in unfinished:
             self._scheduler.mark_dirty(replica)
 
     def _serve(self, replica: Replica) -> None:
         if not replica.has_ready_reads:
-            self.applies.catch_up(replica.group)
+            self.applies.catch_up(replica.group)  # the reads may only be waiting for queued entries
         if not replica.has_ready_reads:
             return
         if self.parts.read_budget.left > 0:
@@ -208,7 +217,7 @@ class Rounds(HostPart):
         if pending.runs:
             positions = pending.positions
             for position, run in enumerate(pending.runs):
-                if run is not None:
+                if run is not None:  # a hard state or compaction point has no entries
                     replica.log.on_persisted(run, positions[position])
         if pending.messages:
             self._send(replica, pending.messages)
@@ -221,6 +230,7 @@ class Rounds(HostPart):
         self.parts.follower_reads.on_applied(replica)
         if replica.group in self._watched:
             self.parts.feeds.on_applied(replica)
+        # Committed entries may have stayed in the log while the group had a backlog.
         if replica.core.has_ready:
             self._scheduler.mark_dirty(replica)
         if replica.waiting_writes and not self.pipeline.is_busy:

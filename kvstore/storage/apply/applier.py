@@ -122,11 +122,13 @@ def apply_batch(
             until_s = engine.read_s + BATCH_READ_S if avoids_disk else inf
             return _apply(engine, parts, headers, until_s)
     except BaseException:
+        # The fast path updates the cache before the engine write, so the cache may now describe
+        # records that were never written.
         headers.clear()
         for part in parts:
             part.state.roll_back()
         raise
-    raise NotCached(cold)
+    raise NotCached(cold)  # outside the `try`, because nothing was applied and the cache is valid
 
 
 def _apply(
@@ -138,6 +140,7 @@ def _apply(
     changed: list[bytes] = []
     work_bytes = 0
     for part in parts:
+        # The first partition always gets its turn, so that every batch makes progress.
         if work_bytes >= BATCH_WORK_BYTES or (results and engine.read_s >= until_s):
             break
         state = part.state
@@ -148,11 +151,15 @@ def _apply(
                 history = HistoryChanges(state.history, batch)
             path = SimpleWrites(batch, state, part.engine_keys, headers.young)
         else:
+            # Otherwise a follower would still expect due keys after they are gone, and would keep
+            # its deletes off the fast path.
             state.expiries.refresh(state.clock_ms, state.applied_index)
+            # Even a partition without a history needs this, because a command may start one.
             history = HistoryChanges(state.history, batch)
             path = PartitionChanges(state, history)
         results.append(_apply_entries(part, path, history, BATCH_WORK_BYTES - work_bytes, until_s))
         if len(results[-1]) < len(part.entries):
+            # The stored position and configuration must cover only the entries that were applied.
             part.entries = part.entries[: len(results[-1])]
         changed += path.write(batch)
         state.write_tables(batch)
@@ -163,7 +170,7 @@ def _apply(
         done.append((part, path, history))
         work_bytes += path.work_bytes
     engine.write(batch)
-    headers.forget(changed)
+    headers.forget(changed)  # the general path writes records without updating the cache
     headers.trim()
     for part, path, history in done:
         _advance(part, path)
@@ -217,6 +224,7 @@ def _plan(work: BatchWork) -> list[_PartitionBatch]:
 def needs_only_headers(state: PartitionState, commands: Sequence[Command | None]) -> bool:
     """Returns whether the fast apply path can apply `commands` to `state`."""
     head = state.history.head
+    # The fast path checks no locks, and does not read the previous values that a history may keep.
     if len(state.intents) or (head is not None and head.previous):
         return False
     for command in commands:
@@ -234,6 +242,7 @@ def _may_delete_expired_key(state: PartitionState, commands: Sequence[Command | 
     for command in commands:
         if command is not None:
             clock_ms = max(clock_ms, command.clock_ms)
+            # Under rules 0, and in a command of only puts, expired keys are not removed first.
             reads_keys = reads_keys or (
                 command.rules > 0 and bool(command.kinds.translate(None, BLIND_KINDS))
             )
@@ -263,6 +272,7 @@ def _load_headers(
             )
             if reads is not None:
                 cold[state.group] = reads
+                # `load` has entered these keys as absent, and a later batch would believe that.
                 headers.forget(reads.keys)
                 own = [key for key in own if key in headers.young]
         unknown += own
@@ -298,6 +308,8 @@ def _apply_entries(
                 and len(state.intents)
                 and must_refuse_for_intent(state.intents, command)
             ):
+                # This client cannot retry single operations, but it resends a command that came too
+                # early. The refusal is not stored, so that a later attempt can succeed.
                 known = encode_refusal(CommandOutcome.WINDOW_FULL, entry.index - 1)
             if known is not None:
                 results.append(known)
@@ -312,6 +324,7 @@ def _apply_entries(
         if request_id is not None:
             sessions.store(request_id, entry.index, result)
         results.append(result)
+        # The limits are checked after the command, so that even the heaviest one gets applied.
         if path.work_bytes >= work_bytes_max or state.engine.read_s >= until_s:
             break
     return results
