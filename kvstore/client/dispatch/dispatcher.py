@@ -190,6 +190,8 @@ class Dispatcher:
         """
         queue = self.writes.queues[partition_for(key, self.partitions)]
         if self.piggybacked is not None:
+            # Queued resolves go first, or this write could meet the locks of the client's own last
+            # transaction.
             self.piggybacked.before_write(queue.partition)
         future = self._enqueue(queue, key, len(argument), deadline_s, receipts)
         section = queue.section
@@ -215,6 +217,7 @@ class Dispatcher:
         if interval_s:
             self._send_by(queue, self.loop.time() // interval_s * interval_s + interval_s)
         elif queue.state is QueueState.PARKED and not queue.failures:
+            # Without failures, the queue only waits for its interval. A backoff is not cut short.
             self.resubmit(queue)
         future = self._enqueue(queue, key, len(argument), deadline_s, receipts)
         queue.section.codes.append(code)
@@ -225,6 +228,7 @@ class Dispatcher:
         self, code: int, key: bytes, argument: bytes, deadline_s: float
     ) -> asyncio.Future[Any]:
         """Queues the renewal of a TTL, apart from all other writes. Works like `write`."""
+        # Behind the client's bulk writes, a renewal could arrive after the TTL has passed.
         queue = self._outbox(RenewalWrites).queues[self.partition_of(key)]
         future = self._enqueue(queue, key, len(argument), deadline_s)
         queue.section.codes.append(code)
@@ -250,7 +254,7 @@ class Dispatcher:
         """Queues a linearizable read. The future yields the stored record, or None."""
         queue = self.reads.queues[partition_for(key, self.partitions)]
         if self.piggybacked is not None and queue.partition in self.piggybacked.waiting:
-            self.piggybacked.hurry(queue.partition)
+            self.piggybacked.hurry(queue.partition)  # a waiting resolve may unlock this key
         return self._enqueue(queue, key, 0, deadline_s)
 
     def query(
@@ -275,6 +279,7 @@ class Dispatcher:
         elif not isinstance(bound, int):
             bound = bound.get(partition, 0)
         if bound > seen_index:
+            # The partition may never reach this index, and other reads must not wait for it too.
             kind = AHEAD_VARIANTS.get(kind, kind)
         queue = (self._outboxes.get(kind) or self._outbox(kind)).queues[partition]
         future = self._enqueue(queue, body, 0, deadline_s, receipts)
@@ -339,6 +344,8 @@ class Dispatcher:
         """Returns a log index for the next command of `queue`, or None while one is being read."""
         indexes, partition = self.indexes, queue.partition
         is_outdated = indexes.may_evict and indexes.is_outdated(partition)
+        # A session with an unfinished command must keep its old index (invariant E2), so a read
+        # would not help it.
         if not is_outdated or queue.session.open or not queue.has_pending:
             return indexes.of(partition)
         if queue not in self._awaiting_index:
@@ -356,8 +363,10 @@ class Dispatcher:
         if isinstance(problem, Unavailable):
             queue.failure = AttemptFailure(str(problem))
         else:  # after any other error, the writes get their own response
+            # Recording 0 keeps the known index but makes it recent, so that no second read begins.
             self.indexes.record(queue.partition, 0)
         if queue.lane is not None and not self.closed:
+            # The lane has skipped this queue. Adding the queue again schedules another send.
             queue.lane.remove_queue(queue)
             queue.compact()
             self.resubmit(queue)
@@ -508,6 +517,7 @@ class Dispatcher:
             seen_indexes[:] = self._inherited_session[1]
         self.partitions = len(seen_indexes)
         self.writes = self._outbox(WriteSection)
+        # `sent_write` does not name its partition, so every session must be ready for the retry.
         for queue in self.writes.queues:
             if self.sent_write is not None and isinstance(queue, WriteQueue):
                 queue.session.resume(self.sent_write[0], self.sent_write[1])
@@ -560,6 +570,7 @@ class Dispatcher:
             leader = self.health.leader_of(queue.partition)
             if queue.has_pending and leader and (leader == replica or queue.lane in lanes):
                 sections += queue.sections
+        # Outside a bulk job, only pages have an idle timeout, and each has a section of its own.
         for section in [each for each in sections if self.idle_timeout_s or each.is_single]:
             for position, future in enumerate(section.futures):
                 silence_s = idle_timeout_of(future) or self.idle_timeout_s
@@ -596,6 +607,7 @@ class Dispatcher:
             for queue, section in lane.in_flight:
                 error = partial(expired_in_flight, lane.name, is_write, queue.failure)
                 earliest_s = min(earliest_s, section.expire(now_s, error))
+        # Operations that expire unsent should report the overload, rather than a bare timeout.
         failure = _OVERLOADED if self.health.overloaded() else None
         for queue in self._queues:
             if failure is not None and queue.failure is None and queue.has_pending:
@@ -623,6 +635,7 @@ class Dispatcher:
 
     async def close(self) -> None:
         """Closes all connections. Pending operations fail, saying whether they were sent."""
+        # The releases need an open client. Meanwhile, a concurrent call may close the client.
         if self.is_started:
             await self._release_results()
         if self.closed:
@@ -634,6 +647,7 @@ class Dispatcher:
         for queue in self._queues:
             queue.close()
         self.paused.close()
+        # Closing a lane cancels its calls without telling their callers, so these must fail first.
         for lane in self.lanes:
             doubt = f"{lane.name} had the write" if lane.kind.is_write else None
             for _, section in lane.in_flight:

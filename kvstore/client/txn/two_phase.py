@@ -148,6 +148,7 @@ class TwoPhaseCommit:
             await self.wait_until_resolved()
             return results
         finally:
+            # The dict keeps only the last receipt of each partition.
             receipts += {each.partition: each for each in self._receipts}.values()
 
     async def wait_until_resolved(self) -> None:
@@ -167,6 +168,8 @@ class TwoPhaseCommit:
         return len(self._cleanups) > _BATCH_RESOLVES_ABOVE
 
     async def _commit(self, in_order: bool) -> dict[PartitionId, StepResult]:
+        # The index is taken before the first prepare, so any abort has a higher one. The primary
+        # can then refuse the commit even after it has forgotten the abort (invariant T3).
         start_index = self._dispatcher.cluster.applied_index(self._primary)
         if self._may_renew():
             key = self._parts[self._primary].key
@@ -181,6 +184,7 @@ class TwoPhaseCommit:
             if self._dispatcher.closed:
                 self.intents_released.set_result(None)  # the nodes abort the transaction
             else:
+                # The commit will never be sent, so it is safe to discard the intents.
                 self._run_in_background(self._resolve_intents({}, 0, 0))
             raise
         decided: Future[StepResult] = self._dispatcher.loop.create_future()
@@ -195,6 +199,7 @@ class TwoPhaseCommit:
         """Raises Unavailable if an overload would let the commit time out with an unknown outcome.
         The prepares, which began at `began_s`, show how long a step takes now."""
         dispatcher, now_s = self._dispatcher, self._dispatcher.loop.time()
+        # `timer_s(0.0)` caps the estimate at the wait that the nodes' reported delay justifies.
         needed_s = min(_COMMIT_FACTOR * (now_s - began_s), dispatcher.cluster.timer_s(0.0))
         if dispatcher.cluster.is_overloaded and now_s + needed_s > self._deadline_of(b""):
             raise not_applied_error(dispatcher, "too little time was left for the commit")
@@ -222,6 +227,7 @@ class TwoPhaseCommit:
         left_ms = (self._deadline_s - self._dispatcher.loop.time()) * 1000
         timeout_ms = max(1, min(TIMEOUT_MS_MAX, int(left_ms)))
         primary = self._parts[self._primary].key
+        # Even a prepare that gets no response may store an intent, which must be resolved.
         self._maybe_prepared += partitions
         pending = {
             partition: self._send(
@@ -281,6 +287,8 @@ class TwoPhaseCommit:
                 decided.set_exception(problem)
                 decided.exception()  # mark as retrieved: the caller may be gone
             del decided  # as in `_commit`
+            # After an unknown outcome, the primary may have committed. Discarding the intents would
+            # then lose the writes of the other partitions.
             if isinstance(problem, OutcomeUnknown):
                 self.intents_released.set_result(None)  # the nodes resolve the intents
             else:
@@ -302,6 +310,7 @@ class TwoPhaseCommit:
         return response
 
     def _deadline_of(self, _step: bytes) -> float:
+        """Returns the deadline of a step. In `LargeCommit`, it depends on the step's size."""
         return self._deadline_s
 
     def _send_cleanup(
@@ -328,6 +337,7 @@ class TwoPhaseCommit:
             if result.status is StepStatus.FAILED:
                 change = decode_change_result(result.rest)
                 key = part.key_at(result.number).removeprefix(self._prefix)
+                # Another transaction's lock is brief, so this is a conflict and not a rejection.
                 if change.status is ChangeStatus.HELD:
                     raise TransactionConflict(f"key {key!r} is in use; nothing was applied", key)
                 if self.rejected_key is None and part is not self._parts[self._primary]:
@@ -359,6 +369,8 @@ class TwoPhaseCommit:
                 await self._send_resolves(results, writes)
             finally:
                 self.intents_released.set_result(None)
+            # A failed resolve skips this step, because an intent that outlived the decision would
+            # be discarded (invariant T3). `index` is 0 unless the transaction has committed.
             if index and self._maybe_prepared:
                 forget = encode_forget(self._id, index)
                 sent = self._send_cleanup(

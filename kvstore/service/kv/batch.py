@@ -106,7 +106,7 @@ class BatchReply:
         self.done = done
         self._missing = sections
         self._reserve = reserve
-        self._available_bytes = SMALL_BYTES
+        self._available_bytes = SMALL_BYTES  # this much is exempt from the quota
         self._reservable_bytes = RESULTS_BYTES_MAX - SMALL_BYTES
 
     def settle(self, slot: int, result: SectionResult) -> None:
@@ -119,7 +119,7 @@ class BatchReply:
         self._available_bytes -= len(result.result)
         self.results[slot] = result
         self._missing -= 1
-        if not self._missing and not self.done.done():
+        if not self._missing and not self.done.done():  # the call may have been cancelled
             self.done.set_result(None)
 
     def _reserve_more(self, size: int) -> bool:
@@ -153,6 +153,7 @@ def submit_sections(
     """
     host, partitions, limits = this_node.host, this_node.partitions, this_node.limits
     requests: list[Request] = []
+    # Slicing a protobuf list once is faster than fetching its elements one by one.
     kinds, bodies = request.kinds[:], request.bodies[:]
     scans: dict[bytes, Scan] = {}  # a listing sends all partitions the same scan
     user = ""
@@ -168,6 +169,8 @@ def submit_sections(
                 requests.append(write)
                 host.write(group_of(partition), write, expires_in_ticks)
             elif kind == _SCAN and body in scans:
+                # These bytes have already passed validation and the permission check, neither of
+                # which depends on the partition.
                 read = ReadRequest(reply, slot, scans[body])
                 read.user = user
                 requests.append(read)
@@ -207,6 +210,7 @@ def decode_read_request(
     """
     read: ReadRequest
     if kind == pb.SECTION_KIND_FATES:
+        # This request names no keys, and every user may make it.
         return TransactionsRead(reply, slot, decode_transaction_ids(body))
     if kind == pb.SECTION_KIND_HOLDERS:
         keys = decode_read_keys(body, limits)
@@ -227,7 +231,7 @@ def decode_read_request(
     if read.scan is not None:
         check_scan_bound("start", read.scan.start)
         check_scan_bound("end", read.scan.end or b"")
-        read.user = current_user()
+        read.user = current_user()  # a view that the scan opens is charged to this user
     if rights is not None:
         require_read_permission(read.scan or keys, rights)
     return read
@@ -332,7 +336,7 @@ def _decode_snapshot_read(
     # Permission checks exempt the actions that only keep or close a view.
     if read.scan is not None and read.scan.view_action is not ViewAction.NONE:
         raise InvalidArgument("a scan of a snapshot has no view of its own")
-    read.user = current_user()
+    read.user = current_user()  # only the user who took a snapshot can read it
     return read
 
 
@@ -351,6 +355,8 @@ def response_of(reply: BatchReply) -> pb.BatchResponse:
         response.details.extend([result.detail for result in results])
         response.leaders.extend([result.leader or 0 for result in results])
         for slot, result in enumerate(results):
+            # Clients before release 0.4.0 would retry after an unknown status, but not after
+            # DENIED.
             if result.status is SectionStatus.READ_ONLY:
                 response.statuses[slot] = pb.SECTION_STATUS_DENIED
                 response.read_only_sections.append(slot)
