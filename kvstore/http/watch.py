@@ -60,9 +60,9 @@ async def watch_keys(stopping: asyncio.Event, exchange: Exchange, login: Login) 
         finally:
             for task in tasks:
                 task.cancel()
-            await asyncio.wait(tasks)
+            await asyncio.wait(tasks)  # the watch counts against the quota until it has closed
     with suppress(asyncio.CancelledError):
-        stream.result()
+        stream.result()  # an error of the stream takes precedence over the reasons below
     if backlog.dropped.is_set():
         raise ResourceExhausted("this watch has fallen too far behind: connect again")
     if stopping.is_set():
@@ -92,37 +92,42 @@ class _EventStream:
 
     async def run(self) -> None:
         while True:
+            # A watch whose next changes have been trimmed starts over, with `reset` and all keys.
             with suppress(HistoryGone):
-                async with AsyncExitStack() as stack:
-                    await self._follow(await self._load(stack))
+                async with AsyncExitStack() as watch_scope:
+                    await self._follow(await self._load(watch_scope))
 
-    async def _load(self, stack: AsyncExitStack) -> AsyncWatch[bytes]:
-        """Opens a watch on `stack`, sends the present keys, and returns the watch.
+    async def _load(self, watch_scope: AsyncExitStack) -> AsyncWatch[bytes]:
+        """Opens a watch on `watch_scope`, sends the present keys, and returns the watch.
 
         If the reader is slow while other watches wait, this watch closes and gives up its turn.
         It resumes from its cursor once the reader has taken the changes in transit.
         """
         client, quota = self._login.client, await self._load_quota()
-        async with AsyncExitStack() as turn, AsyncExitStack() as sending:
+        # The watch and the turn are on exit stacks, so that each can end early and begin again.
+        async with AsyncExitStack() as turn:
             await turn.enter_async_context(quota or nullcontext())
-            watch = await _opened(client.snapshot_and_watch(prefix=self._prefix), stack)
+            watch = await _opened(client.snapshot_and_watch(prefix=self._prefix), watch_scope)
             await _begin(self._exchange)
             await self._exchange.write(_event(b"reset"))
             while watch.is_in_snapshot:
                 changes = await self._take_present(watch)
                 size, sent = sum(map(size_of, changes)), asyncio.create_task(self._send(changes))
-                sending.callback(sent.cancel)
-                del changes
-                if quota and await self._must_make_way(sent, size, quota):
-                    watch = client.watch(cursor=watch.cursor)  # takes no memory until it is opened
-                    await stack.aclose()
-                    await turn.aclose()
+                del changes  # or they would stay in memory while this watch waits for its turn
+                try:
+                    if quota and await self._must_make_way(sent, size, quota):
+                        watch = client.watch(cursor=watch.cursor)  # takes no memory until opened
+                        # The turn bounds the memory of the open watch, so the watch closes first.
+                        await watch_scope.aclose()
+                        await turn.aclose()
+                        # A new turn would be wasted while the reader is still stalled.
+                        await sent
+                        self._exchange.release()  # the bytes that `_must_make_way` has set aside
+                        await self._wait_for_turn(quota, turn)
+                        await _opened(watch, watch_scope)
                     await sent
-                    self._exchange.release()
-                    await self._wait_for_turn(quota, turn)
-                    await _opened(watch, stack)
-                await sent
-                sending.pop_all()
+                finally:
+                    sent.cancel()  # the task must not outlive an interrupted load
         await self._exchange.write(_event(b"synced"))
         return watch
 
@@ -160,6 +165,7 @@ class _EventStream:
         size = count = 0
         capacity = self._exchange.capacity
         partition = partition_of_prefix(self._prefix, self._login)
+        # Watches first queue among themselves, so that listings can pass a crowd of them.
         async with (
             capacity.watch_scans.turn(partition, is_patient=True),
             capacity.scans.turn(partition),
@@ -178,7 +184,7 @@ class _EventStream:
             while not receiver.done():
                 if changes := self._backlog.peek():
                     await self._send(changes)
-                    self._backlog.remove(len(changes))
+                    self._backlog.remove(len(changes))  # their memory counts until they are sent
                 else:
                     await self._wait_or_send_heartbeat()
             raise receiver.result()
@@ -212,6 +218,8 @@ class _EventStream:
 
     async def _send(self, changes: list[Change[bytes]]) -> None:
         unsent = b""
+        # If the sending is interrupted, the flag stays set, so that `end_watch` appends nothing to
+        # an incomplete event.
         self._exchange.is_inside_event = True
         for piece in chain.from_iterable(map(self._pieces, changes)):
             unsent += piece
