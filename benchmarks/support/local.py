@@ -25,13 +25,13 @@ def pids(cluster: LocalCluster) -> list[int]:
 
 
 def put_keys(endpoints: str, keys: int, value_bytes: int) -> None:
-    """Preloads the `keys` keys that a load will use, with one value of `value_bytes` bytes."""
-    value = Random(0).randbytes(value_bytes)
+    """Preloads the `keys` keys that a load will use, each with `value_bytes` random bytes."""
+    random = Random(0)  # a node would compress equal values
     at_once = max(1, min(1000, _BYTES_AT_ONCE // max(1, value_bytes)))
     with Client(endpoints, timeout_s=_TIMEOUT_S) as client:
         for first in range(0, keys, at_once):
             numbers = range(first, min(keys, first + at_once))
-            client.put_many({key_of(number): value for number in numbers})
+            client.put_many({key_of(number): random.randbytes(value_bytes) for number in numbers})
 
 
 def spread_leaders(cluster: LocalCluster) -> None:
