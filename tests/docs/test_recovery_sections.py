@@ -19,6 +19,7 @@ from tests.support.waiting import block_until
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 LOST = "A majority is lost for good"
+LOCAL = "In a local cluster"
 ROLLED_BACK = "All volumes were rolled back"
 ONE_MOMENT = "Return to one moment"
 MERGE = "Merge key by key"
@@ -64,6 +65,26 @@ def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path:
         assert int(operator.type("kvstore put greeting again").split()[-1]) > lost_revision
         assert application.state() == kept
         assert not {LOST, ROLLED_BACK} & operator.unread.keys()
+
+
+def test_the_commands_replace_the_lost_nodes_of_a_local_cluster(tmp_path: Path) -> None:
+    with closing(Operator("operate/disasters.md", tmp_path)) as operator:
+        operator.type("export XDG_STATE_HOME=$PWD")
+        try:
+            operator.type("KVSTORE_ENDPOINTS=$(kvstore local up --base-port 0 --partitions 1)")
+            operator.type("until kvstore scrub; do sleep 0.2; done")  # n1 has the partition
+            operator.type("kvstore local kill n3")
+            operator.type("kvstore put greeting hello")  # which therefore reaches n1
+            operator.type("kvstore local kill n2 && rm -r kvstore/local/n[23]/data")
+            operator.type("until kvstore status | grep 'majority is missing'; do sleep 0.2; done")
+            operator.type("kvstore recover --lost n2,n3 --yes")
+
+            operator.follow(LOCAL)
+
+            operator.type("kvstore local kill n1")
+            assert operator.type("kvstore get greeting").strip() == "hello"
+        finally:
+            operator.type("kvstore local down")
 
 
 class ServiceOperator(Operator):
