@@ -318,7 +318,7 @@ def test_a_hung_leader_holds_up_the_calling_thread_only_once(
 @each_read
 def test_the_attempt_in_the_thread_counts_against_the_timeout(kv, is_right, monkeypatch):
     def fail_slowly(*_arguments):
-        time.sleep(0.5)
+        time.sleep(0.55)
         raise direct.InDoubt
 
     def enqueue(self, queue, key, size, deadline_s, receipts=None):

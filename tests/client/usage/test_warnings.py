@@ -266,7 +266,7 @@ async def test_the_timeout_of_a_retry_says_that_there_were_conflicts(kv):
     async def work(txn):
         txn.put("{t}/b", await txn.get("{t}/a") or "")
         if await kv.increment("{t}/a") == 2:
-            await asyncio.sleep(1)
+            await asyncio.sleep(1.1)
 
     with pytest.raises(DeadlineExceeded, match=r"attempt 2\. Calls of the client inside"):
         await kv.run(work, timeout_s=1)

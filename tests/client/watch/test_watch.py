@@ -235,7 +235,7 @@ async def test_a_watch_that_times_out_while_the_history_starts_has_lost_nothing(
 ) -> None:
     async def one_revision_behind(subscription: FeedSubscription, timeout_s: float) -> None:
         subscription.close()
-        await asyncio.sleep(timeout_s + 0.01)
+        await asyncio.sleep(timeout_s + 0.05)
         raise HistoryGone("the history begins at the next revision")
 
     await kv.put("key", "value")
