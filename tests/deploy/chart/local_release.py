@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import random
 import secrets
@@ -143,8 +144,8 @@ class LocalRelease:
 
     def _kubectl(self, words: list[str], stdin: str) -> str | None:
         match words:
-            case ["exec", pod, "--", *command]:
-                finished = self._pod(pod).execute(command)
+            case ["exec", pod, "--", *command] | ["exec", "-i", pod, "--", *command]:
+                finished = self._pod(pod).execute(command, stdin if "-i" in words[:2] else "")
                 if finished.returncode:
                     raise CommandFailed(finished.stdout + finished.stderr)
                 return finished.stdout
@@ -163,6 +164,9 @@ class LocalRelease:
                 await_ready(self._pod(pod.removeprefix("pod/")))
             case ["get", job, "-o", "jsonpath={.status.conditions[0].type}"]:
                 return "FailureTarget" if self._jobs[job].wait() else "SuccessCriteriaMet"
+            case ["get", "secret", name, "-o", "jsonpath={.data.token}"]:
+                token = (self.folder / "secrets" / name / "token").read_bytes()
+                return base64.b64encode(token).decode()
             case ["logs", job]:
                 return self._jobs[job].log()
             case ["delete", *what]:
@@ -181,6 +185,8 @@ class LocalRelease:
             case ["statefulset", "kvstore"]:
                 self._objects = [each for each in self._objects if each["kind"] != "StatefulSet"]
                 self.workloads.apply(self._objects)
+            case ["secret", name, "--ignore-not-found"]:
+                shutil.rmtree(self.folder / "secrets" / name, ignore_errors=True)
             case ["pod", *pods]:
                 self.workloads.replace(*pods)
             case [job]:

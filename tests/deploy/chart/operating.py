@@ -59,14 +59,23 @@ class Operator:
         return self.follow(heading)
 
     def follow(self, heading: str) -> str:
-        """Runs the commands under a heading of the chart's README, and returns their output.
-        Each command must print the lines that the README shows for it, where … is any text."""
+        """Takes all steps under a heading of the chart's README, and returns their output."""
+        return "".join(map(self.take, self.steps_under(heading)))
+
+    def steps_under(self, heading: str) -> list[list[tuple[str, str]]]:
+        """Returns the commands of each block under a heading of the chart's README, each with the
+        output that the README shows."""
+        blocks = re.findall(r"```console\n(.*?)```", section(CHART_README, heading), re.DOTALL)
+        return [list(commands_in(block)) for block in blocks]
+
+    def take(self, steps: Sequence[tuple[str, str]]) -> str:
+        """Runs commands, and returns their output. Each must print the lines that are shown for
+        it, where … is any text."""
         outputs = []
-        for block in re.findall(r"```console\n(.*?)```", section(CHART_README, heading), re.DOTALL):
-            for command, shown in commands_in(block):
-                outputs.append(self.shell(command))
-                pattern = re.escape(shown).replace("…", ".*")
-                assert re.search(pattern, outputs[-1], re.DOTALL), f"{command}\n{outputs[-1]}"
+        for command, shown in steps:
+            outputs.append(self.shell(command))
+            pattern = re.escape(shown).replace("…", ".*")
+            assert re.search(pattern, outputs[-1], re.DOTALL), f"{command}\n{outputs[-1]}"
         return "".join(outputs)
 
     def create_tls_secret(self) -> None:

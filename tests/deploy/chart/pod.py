@@ -50,11 +50,11 @@ class Pod:
         """Returns the exit code of a Job's pod."""
         return self._process.wait()
 
-    def execute(self, words: list[str]) -> subprocess.CompletedProcess[str]:
+    def execute(self, words: list[str], stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Runs a command in the container, where the default endpoint is the pod's own port."""
         variables = {"KVSTORE_ENDPOINTS": f"{self.ip}:7001", **self._variables}
         local = [self._localize(word) for word in words]
-        options = {"stdin": subprocess.DEVNULL, "capture_output": True, "text": True}
+        options = {"input": stdin, "capture_output": True, "text": True}
         return subprocess.run(local, env=variables, check=False, **options)
 
     def delete(self) -> None:

@@ -81,6 +81,27 @@ def lose_a_majority_and_recover(operator: Operator) -> None:
     operator.write()
 
 
+def lose_a_majority_with_logins_and_restore(operator: Operator) -> None:
+    """Continues `get_tls_and_users_while_serving`."""
+    operator.stop_writing()
+    operator.await_backup()
+    operator.shell(LOSE_ALL_VOLUMES.replace("{0,1,2}", "{1,2}"))
+    first, recover = operator.steps_under("A lost majority")
+    ((back_up, _on_stderr),), replace_tokens = operator.steps_under("With logins")
+    operator.take(first[:1])
+    operator.shell(back_up)
+    operator.shell("kubectl exec kvstore-0 -- kvstore restore --check /tmp/survivors.backup")
+    operator.take([*recover, *replace_tokens])
+
+    define_restore = commands_under(CHART_README, "Restoring")[-1].partition("\nrestore --set")[0]
+    (((restore, output), start_services),) = operator.steps_under("Bring back the lost writes")
+    operator.take([(f"{define_restore}\n{restore}", output), start_services])
+
+    token = operator.shell("kubectl get secret shop-token -o 'jsonpath={.data.token}' | base64 -d")
+    operator.write(gateways=GATEWAYS, is_encrypted=True, token=token)
+    operator.await_backup()
+
+
 def lose_all_volumes_and_restore(operator: Operator) -> None:
     for claim in ("nightly", "backups"):
         operator.release.create_claim(claim)

@@ -1,4 +1,5 @@
-"""A release of local processes gets TLS and users while it serves, and drops them again."""
+"""A release of local processes gets TLS and users while it serves. Then it drops them again, or
+recovers from a lost majority."""
 
 from __future__ import annotations
 
@@ -11,6 +12,11 @@ from tests.support.linux import needs_loopback_range
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900), needs_helm, needs_loopback_range]
 
 
-def test_no_write_fails_while_a_release_gets_tls_and_users_or_drops_them(operator):
+@pytest.mark.parametrize(
+    "sequel",
+    [stories.drop_users_and_tls_while_serving, stories.lose_a_majority_with_logins_and_restore],
+    ids=["drops them", "loses a majority"],
+)
+def test_no_write_fails_while_a_release_gets_tls_and_users(operator, sequel):
     stories.get_tls_and_users_while_serving(operator)
-    stories.drop_users_and_tls_while_serving(operator)
+    sequel(operator)
