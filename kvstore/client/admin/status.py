@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from kvstore.client.admin.hot_keys import HotSpot
 from kvstore.cluster.errors import (
@@ -33,9 +33,6 @@ from kvstore.cluster.survival import (
     survival_of,
 )
 from kvstore.codec.read_only import ReadOnlyPrefix
-
-if TYPE_CHECKING:
-    from kvstore.generated.kvstore.v1 import admin_pb2
 
 
 @dataclass(frozen=True, slots=True)
@@ -324,7 +321,7 @@ class ClusterStatus:
         )
 
 
-def is_outdated(node: NodeStatus | admin_pb2.StatusResponse) -> bool:
+def is_outdated(node: NodeStatus) -> bool:
     """Returns whether `node` reports that it runs on an outdated copy of its data."""
     return any(
         each.startswith(f"node {node.node_id} {OUTDATED_COPY}") for each in node.warnings or ()

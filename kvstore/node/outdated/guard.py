@@ -23,7 +23,6 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.admin.status import is_outdated
 from kvstore.client.admin.status_fetch import leaders_in
 from kvstore.client.transport.channel import STATUS, try_call_nodes
 from kvstore.cluster.errors import OUTDATED_COPY
@@ -199,9 +198,10 @@ class OutdatedGuard:
 
     def _is_own(self, status: admin_pb2.StatusResponse, earliest_s: float) -> bool:
         """Returns whether `status` is this process's. Machines that boot together have similar
-        uptimes, but a current node does not report that it is outdated."""
+        uptimes, but only an outdated copy reports the refusal."""
         is_as_old = earliest_s <= status.uptime_s <= self._uptime_s()
-        return is_as_old and is_outdated(status)
+        # The whole refusal is compared, because another outdated copy may have other evidence.
+        return is_as_old and self.refusal in status.warnings
 
     def _exit(self, finding: str) -> None:
         self._host.fail(
