@@ -1,4 +1,4 @@
-"""The README's figures of speed are those in `benchmarks/results/`, from the latest release."""
+"""The README's figures of speed are those in `benchmarks/results/`."""
 
 import re
 from pathlib import Path
@@ -89,11 +89,20 @@ def test_the_performance_page_repeats_the_headline_results():
     assert not re.search(r"[Rr]elease \d", page)
 
 
-def test_the_results_are_from_one_build_of_this_release_on_a_quiet_machine():
-    """A version counts as released once the changelog gives it a date."""
-    version = re.search(r"(?m)^## \[(.*)\] - \d{4}-", (ROOT / "CHANGELOG.md").read_text())[1]
-    assert setting(HEADLINE, "store kvstore").startswith(f"{version},")
-    for result in (HEADLINE, EVERYDAY, SCALE_OUT):
+@pytest.mark.parametrize(
+    ("result", "name"),
+    [(HEADLINE, "etcd-headline"), (EVERYDAY, "etcd-everyday"), (SCALE_OUT, "scale-out")],
+    ids=["headline", "everyday", "scale-out"],
+)
+def test_a_result_is_from_a_quiet_machine_and_the_release_that_its_section_names(result, name):
+    """A release measures again only the figures that it can have changed."""
+    page = (ROOT / "benchmarks/README.md").read_text()
+    section = next(each for each in re.split(r"\n#+ ", page) if f"(results/{name}.md)" in each)
+    version = re.search(r"on release (\d+\.\d+\.\d+)", section)[1]
+    assert re.search(rf"(?m)^## \[{version}\] - \d{{4}}-", (ROOT / "CHANGELOG.md").read_text())
+    if result is SCALE_OUT:  # it names only its commit
         assert re.match(r"\w+", setting(result, "kvstore"))[0] in setting(HEADLINE, "kvstore")
-        assert setting(result, "failed calls") == "0"
-        assert setting(result, "machine busy").startswith("no")
+    else:
+        assert setting(result, "store kvstore").startswith(f"{version},")
+    assert setting(result, "failed calls") == "0"
+    assert setting(result, "machine busy").startswith("no")
