@@ -122,6 +122,20 @@ def test_a_write_whose_reply_is_overdue_is_broadcast_before_and_after_it():
     assert sent == [[b"key"], [b"key"]]
 
 
+def test_an_overdue_broadcast_of_several_keys_waits_for_the_end_of_its_own_pipeline():
+    """A later command of the pipeline, such as a script, may write one of the keys again."""
+    table, sent = a_table_with_a_listener()
+    pipeline = begin(table, a_tracker(table, (own := []).append, [b""]))
+    writers = {KEY: [pipeline], LAYOUT.key(0, b"other"): [pipeline]}
+    table.begin_commit(writers)
+    table.end_commit(writers)
+    table.announce_overdue()
+    table.end_write(pipeline, [b"key"])
+    assert (sent, own) == ([[b"key", b"other"]], [])
+    table.end(pipeline)
+    assert own[-1] == [b"key", b"other"]
+
+
 def test_a_broadcast_is_repeated_after_any_reply_that_it_has_overtaken():
     table, sent = TrackingTable(LAYOUT, TableBudget()), []
     a_tracker(table, sent.append, [b"k"])

@@ -74,7 +74,7 @@ class TrackedRequest:
     held: list[Invalidation] = field(default_factory=list)
     """The invalidations that the request's own tracker gets after the reply."""
     held_names: set[bytes] = field(default_factory=set)
-    """The names in `held`, for lookups: a pipeline may hold tens of thousands."""
+    """The names that `held` has singly, for lookups: a pipeline may hold tens of thousands."""
     sent_early: set[bytes] = field(default_factory=set)
     """The names in `held` that were sent after the reply of their own command of a pipeline."""
     is_overdue: bool = False
@@ -300,7 +300,8 @@ class TrackingTable:
     def _send(self, tracker: Tracker, names: Invalidation, writer: Writer = None) -> None:
         if writer is not None and writer.tracker is tracker and not writer.has_replied:
             writer.held.append(names)
-            writer.held_names.update(names or ())
+            if names and len(names) == 1:
+                writer.held_names.update(names)
         elif not tracker.send(tracker, names):
             tracker.has_missed = True
 
