@@ -65,7 +65,10 @@ class Codec(Generic[T]):
           like another. Give the classes of a union a `Literal` field.
         - A field, a key, or a `SecretStr`, which pydantic masks.
         - Its use: a validator would change it again at each read, or a str would read back as an
-          iterator. Declare a list instead of an `Iterable`.
+          iterator.
+
+        Declare a list instead of an `Iterable`. Encoding uses up an iterator, so the classes of its
+        items cannot be checked.
 
         Other conversions are allowed, such as those of your validators and serializers. Within
         `Any`, a UUID or a datetime becomes a str, a tuple a list, and a model a dict. There, and in
