@@ -351,9 +351,5 @@ def test_a_second_header_in_another_order_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["a", "a.csv", "a.json", "a.jsonl"])
-@pytest.mark.usefixtures("lenient")
-def test_an_empty_file_gets_a_warning(
-    tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert read(tmp_path / name, "") == {}
-    assert "there is no data" in capsys.readouterr().err
+def test_an_empty_file_is_refused(tmp_path: Path, name: str) -> None:
+    assert "there is no data" in refusal(tmp_path / name, "")
