@@ -382,7 +382,7 @@ def test_values_of_0_3_0_work_without_the_newer_defaults(default: Manifests) -> 
 def test_prefixes_reach_the_command_unchanged(everything: Manifests) -> None:
     (container,) = pod_templates(everything)["Job/kvstore-users-HASH"]["spec"]["containers"]
     assert [shlex.split(line)[1:] for line in container["command"][-1].splitlines()] == [
-        ["role", "set", "app", "--read=it's $HOME", "--read=", "--write=-x", "--admin"],
+        ["role", "set", "app", "--read=it's $HOME", "--read-all", "--write=-x", "--admin"],
         ["user", "add", "shop"],
         ["user", "grant", "shop", "app"],
     ]
