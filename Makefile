@@ -32,13 +32,11 @@ COMPILED_PYTHON := "$(CURDIR)/$(COMPILED)/venv/bin/python"
 RUN_COMPILED := cd $(COMPILED) && $(COMPILED_PYTHON) -m
 SOURCES := $(shell find cluster kvstore -name '*.py')
 
-# The earlier release that current nodes must work with, as a commit of this repository: 0.14.0.
-# For 0.13.0: make test-upgrade RELEASE=728fc633
-RELEASE := 6ba6cf8c
+# The earlier release that current nodes must work with, as a commit of this repository: 0.15.0.
+# For 0.14.0: make test-upgrade RELEASE=6ba6cf8c
+RELEASE := ad4bfe4e
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := "$(CURDIR)/$(RELEASED)/venv/bin/python"
-# Everyday scripts are also compared with this release: 0.13.0.
-BASELINE := build/released-728fc633
 # Selects among the tests of make test-upgrade, as pytest's -k does.
 UPGRADES ?=
 
@@ -294,9 +292,8 @@ build/released-%/.ready: $(VENV)/pyvenv.cfg
 	$(@D)/venv/bin/python -m pip install --quiet $(@D)/source
 	@touch $@
 
-test-upgrade: $(READY_DEV) $(RELEASED)/.ready $(BASELINE)/.ready ## Test a rolling upgrade under load, and everyday scripts of earlier releases (9 minutes; RELEASE=)
-	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) \
-		KVSTORE_BASELINE_PYTHON="$(CURDIR)/$(BASELINE)/venv/bin/python" $(BIN)/python -m pytest \
+test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade under load, and everyday scripts of the last release (9 minutes; RELEASE=)
+	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
 		tests/compat/test_rolling_upgrade.py tests/compat/test_downgrade.py \
 		tests/compat/test_shared_backup.py tests/compat/test_everyday_scripts.py -m chaos -k '$(UPGRADES)'
 
@@ -319,7 +316,7 @@ test-arm64: build/arm64/.ready ### Form one cluster of x86-64 nodes and of ARM64
 test-kubernetes: $(READY_DEV) ### Run the Helm chart in Kubernetes while a client writes (25 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
 	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" -a -n "$(RELEASED_IMAGE)" || { echo "name a \
 	context of kubectl, two images of this checkout, and one of commit $(RELEASE): make $@ \
-	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.14.0" >&2; exit 2; }
+	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.15.0" >&2; exit 2; }
 	KUBERNETES_TEST_CONTEXT=$(CONTEXT) KUBERNETES_TEST_IMAGE=$(IMAGE) KUBERNETES_TEST_NEXT_IMAGE=$(NEXT_IMAGE) \
 		KUBERNETES_TEST_RELEASE=$(RELEASE) KUBERNETES_TEST_RELEASED_IMAGE=$(RELEASED_IMAGE) \
 		$(BIN)/python -m pytest tests/kubernetes -m chaos -s -vv --durations=0

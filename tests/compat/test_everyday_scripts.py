@@ -1,11 +1,10 @@
 """A command line that has worked in a release still works, and gives cron nothing new to mail.
 
-`make test-upgrade` installs 0.13.0 and the last release, and runs `everyday/script.txt` with each.
+`make test-upgrade` runs `everyday/script.txt` with the last release and with the checkout.
 """
 
 from __future__ import annotations
 
-import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,13 +12,10 @@ import pytest
 
 from kvstore.cli.commands import COMMANDS, find_command, is_group
 from tests.compat.everyday.running import LAST_LINE, LINES, Result, Step, run_script
-from tests.compat.released import RELEASE, RELEASED
+from tests.compat.released import RELEASED
 
 FAILS, PRINTS_MORE = "fails", "prints more"
 REASONS = {
-    ("node remove extra-{round} --dead", FAILS): "after a typo, the dead node would keep its vote",
-    ("bench put", PRINTS_MORE): "it names the keys that it overwrites",
-    ("restore nightly.backup --missing-in", PRINTS_MORE): "it shows its plan before it writes",
     ("undo", PRINTS_MORE): "in every release, its advice depends on the times of the writes",
 }
 """Why a line with this beginning may now fail, or print more lines to standard error."""
@@ -62,8 +58,8 @@ def test_the_script_has_each_command_that_changes_something():
         ("put k v", (0, "done\n"), (0, "note\ndone\n"), True),
         ("put k v", (0, "done\n"), (0, "nothing was changed\n"), False),
         ("put k v", (5, ""), (2, "refused\n"), False),
-        ("bench put", (0, ""), (0, "note\n"), False),
-        ("bench put", (0, ""), (2, "refused\n"), True),
+        ("undo a", (0, ""), (0, "note\n"), False),
+        ("undo a", (0, ""), (2, "refused\n"), True),
     ],
 )
 def test_a_new_failure_or_message_needs_its_reason(line, old, new, is_regression):
@@ -75,18 +71,14 @@ def test_a_new_failure_or_message_needs_its_reason(line, old, new, is_regression
 @pytest.mark.chaos
 @pytest.mark.process
 @pytest.mark.timeout(1200)
-def test_everyday_scripts_work_as_in_earlier_releases(tmp_path_factory):
-    baseline = os.environ.get("KVSTORE_BASELINE_PYTHON")
-    assert baseline, "run this by `make test-upgrade`"
-    pythons = {"0.13.0": baseline, RELEASE.version: RELEASED, "checkout": sys.executable}
+def test_everyday_scripts_work_as_in_the_last_release(tmp_path_factory):
+    assert RELEASED, "run this by `make test-upgrade`"
+    pythons = RELEASED, sys.executable
     folders = [tmp_path_factory.mktemp("everyday") for _ in pythons]
     with ThreadPoolExecutor(len(pythons)) as pool:
-        results = dict(zip(pythons, pool.map(run_script, pythons.values(), folders), strict=True))
+        before, now = pool.map(run_script, pythons, folders)
 
-    now = results.pop("checkout")
-    first_runs = {step: each for step, each in results["0.13.0"].items() if not step.is_repeated}
+    first_runs = {step: each for step, each in before.items() if not step.is_repeated}
     assert {step: each.errors for step, each in first_runs.items() if each.code} == {}
-    found = [
-        f"since {name}: {text}" for name, old in results.items() for text in regressions(old, now)
-    ]
+    found = regressions(before, now)
     assert not found, "\n".join(found)
