@@ -42,9 +42,6 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 surroundings.hide_client_settings()
 
-# A command that would warn of a mistake fails instead. The fixture `lenient` turns that off.
-os.environ["KVSTORE_STRICT"] = "1"
-
 # Tests run in parallel, so the duration of an example is meaningless.
 settings.register_profile("kvstore", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("kvstore")
@@ -193,12 +190,6 @@ def log_of_this_test() -> Iterator[None]:
         yield
     if structlog.get_config()["logger_factory"] is not before["logger_factory"]:
         configure(**before)
-
-
-@pytest.fixture
-def lenient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In this test, commands warn of mistakes and carry on, as they do by default."""
-    monkeypatch.delenv("KVSTORE_STRICT")
 
 
 @pytest.fixture

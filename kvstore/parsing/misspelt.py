@@ -14,7 +14,6 @@ _CLI_VARIABLES: Final = (
     "CONFIG",
     "ENDPOINTS",
     "OUTPUT",
-    "STRICT",
     "TIMEOUT",
     "TOKEN",
     "TOKEN_FILE",
@@ -42,8 +41,9 @@ def closest_match(name: str, names: Collection[str], similarity_min: float = 0.6
     return next(iter(get_close_matches(name, names, n=1, cutoff=similarity_min)), None)
 
 
-def misspelt_cli_variables(environment: Mapping[str, str]) -> Iterator[str]:
-    """Yields a warning for each environment variable that looks like a misspelt CLI variable."""
+def misspelt_cli_variables(environment: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variable of the commands that each misspelt variable probably stands for."""
+    found = {}
     known = [each for each in _CLI_VARIABLES if PREFIX + each not in environment]
     for variable in environment:
         name = variable.upper().removeprefix(PREFIX)
@@ -51,7 +51,8 @@ def misspelt_cli_variables(environment: Mapping[str, str]) -> Iterator[str]:
             continue
         suggestion = closest_match(name, known, similarity_min=0.85)
         if suggestion is not None:
-            yield _unknown_variable_warning(variable, suggestion)
+            found[variable] = PREFIX + suggestion
+    return found
 
 
 def unknown_variables(environment: Mapping[str, str], settings: Collection[str]) -> Iterator[str]:
@@ -61,9 +62,6 @@ def unknown_variables(environment: Mapping[str, str], settings: Collection[str])
         name = variable.upper().removeprefix(PREFIX)
         if name == variable.upper() or name in known or _NOT_SETTINGS.fullmatch(f"{name}={value}"):
             continue
-        yield _unknown_variable_warning(variable, closest_match(name, known))
-
-
-def _unknown_variable_warning(variable: str, suggestion: str | None) -> str:
-    hint = "" if suggestion is None else f": did you mean {PREFIX}{suggestion}?"
-    return f"{variable} is not a setting, and is ignored{hint}"
+        suggestion = closest_match(name, known)
+        hint = "" if suggestion is None else f": did you mean {PREFIX}{suggestion}?"
+        yield f"{variable} is not a setting, and is ignored{hint}"

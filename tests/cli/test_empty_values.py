@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from kvstore.cli.commands import COMMANDS, parser_of
@@ -16,6 +18,10 @@ MAY_BE_EMPTY = {
     ("delete", "--if-value"): "the stored value may be empty",
     ("touch", "--if-value"): "the stored value may be empty",
 }
+MEANS_NONE = re.compile(
+    "--(to-)?(tls-(ca|cert|key)|token-file)|--(advertise|join|metrics-listen|zone)"
+)
+"""Options that templates leave empty on purpose."""
 
 
 def is_refused(parser, words):
@@ -28,7 +34,7 @@ def is_refused(parser, words):
     return False
 
 
-def test_every_option_of_every_command_refuses_an_empty_value_in_strict_mode():
+def test_every_option_of_every_command_refuses_an_empty_value():
     accepting = set()
     for name in ("", *COMMANDS):
         parser = parser_of(name)
@@ -36,7 +42,7 @@ def test_every_option_of_every_command_refuses_an_empty_value_in_strict_mode():
             for option in action.option_strings if action.nargs != 0 else ():
                 if not (is_refused(parser, [option, ""]) and is_refused(parser, [f"{option}="])):
                     accepting.add((name, option))
-    assert accepting == MAY_BE_EMPTY.keys()
+    assert {each for each in accepting if not MEANS_NONE.fullmatch(each[1])} == MAY_BE_EMPTY.keys()
 
 
 def test_so_does_every_argument_but_a_key_or_value():
@@ -53,10 +59,17 @@ def test_an_empty_key_is_refused(kvstore, name):
     assert kvstore(name, "").code == 5
 
 
-@pytest.mark.parametrize(
-    "name", ["ENDPOINTS", "CLIENT_CONFIG", "TLS_CA", "TLS_CERT", "TLS_KEY", "TOKEN", "TOKEN_FILE"]
-)
-def test_an_empty_variable_is_refused_in_strict_mode(kvstore, monkeypatch, name):
+@pytest.mark.parametrize("name", ["TLS_CA", "TLS_CERT", "TLS_KEY", "TOKEN", "TOKEN_FILE"])
+def test_credentials_may_be_empty(kvstore, monkeypatch, name):
+    monkeypatch.setenv(f"KVSTORE_{name}", "")
+    for words in (("put", "a", "1"), ("count",), ("count", "--tls-ca=", "--token-file", "")):
+        finished = kvstore(*words)
+        assert (finished.code, finished.err) == (0, "")
+
+
+@pytest.mark.parametrize("name", ["ENDPOINTS", "CLIENT_CONFIG"])
+def test_an_empty_variable_does_not_select_the_default_cluster(kvstore, monkeypatch, name):
+    monkeypatch.delenv("KVSTORE_ENDPOINTS")
     monkeypatch.setenv(f"KVSTORE_{name}", "")
     refused = kvstore("get", "a")
     assert refused.code == 2
@@ -64,21 +77,17 @@ def test_an_empty_variable_is_refused_in_strict_mode(kvstore, monkeypatch, name)
 
 
 def test_a_harmless_or_overridden_variable_may_be_empty(kvstore, background, monkeypatch):
-    for name in ("ENDPOINTS", "OUTPUT", "STRICT"):
+    for name in ("ENDPOINTS", "OUTPUT", "CLIENT_CONFIG"):
         monkeypatch.setenv(f"KVSTORE_{name}", "")
     endpoints = ",".join(background.cluster.endpoints)
     assert kvstore("put", "a", "1", "--endpoints", endpoints).err == ""
 
 
-def test_an_empty_prefix_deletes_all_keys_only_without_strict_mode(kvstore, monkeypatch):
+def test_an_empty_prefix_deletes_nothing(kvstore):
     kvstore("put", "a", "1")
     refused = kvstore("delete-range", "--prefix", "", "--yes")
     assert (refused.code, kvstore("count").out) == (2, b"1\n")
     assert "--all" in error_line(refused)
-    monkeypatch.setenv("KVSTORE_STRICT", "0")
-    warned = kvstore("delete-range", "--prefix", "", "--yes")
-    assert (warned.code, warned.out) == (0, b"deleted 1 key\n")
-    assert warned.err.startswith("kvstore: warning: --prefix is empty")
 
 
 def test_all_stands_for_the_empty_prefix(kvstore):

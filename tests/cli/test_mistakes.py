@@ -1,4 +1,4 @@
-"""Commands that a script did not mean fail or warn, and there is a safe way to write each."""
+"""Commands that a script did not mean fail, and there is a safe way to write each."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import sys
 import pytest
 
 from kvstore.cli.keys import lock_supervisor
-from kvstore.console.mistakes import split_words
 from kvstore.errors import ConfigurationError
+from kvstore.parsing.words import split_words
 from tests.conftest import error_line
 
 
@@ -53,19 +53,13 @@ def test_a_value_may_be_the_rest_of_a_file(kvstore, standard_input):
 
 
 def test_a_dash_without_input_does_not_empty_a_key(kvstore, standard_input):
+    kvstore("put", "a", "precious")
     standard_input(b"")
     assert "which is empty" in error_line(kvstore("put", "a", "-"))
+    assert kvstore("get", "a").out == b"precious"
     assert kvstore("put", "a", "--stdin").code == 0
 
 
-@pytest.mark.usefixtures("lenient")
-def test_without_strict_mode_a_dash_still_reads_the_input(kvstore, standard_input):
-    standard_input(b"text")
-    assert "warning" in kvstore("put", "--", "a", "-").err
-    assert kvstore("get", "a").out == b"text"
-
-
-@pytest.mark.usefixtures("lenient")
 @pytest.mark.parametrize(
     "line",
     ["put k -h", "put k --help", "-h db get k", "lock k true -h db", "txn --then 'get -h'"],
@@ -112,9 +106,22 @@ def test_no_cursor_leads_past_a_refused_key(kvstore):
     assert (refused.code, "cursor" in refused.err) == (2, False)
 
 
-def test_a_misspelt_variable_is_refused_in_strict_mode(kvstore, monkeypatch):
-    monkeypatch.setenv("KVSTORE_TOKENFILE", "ada.token")
-    assert "did you mean KVSTORE_TOKEN_FILE?" in error_line(kvstore("put", "a", "1"))
+@pytest.mark.parametrize("name", ["ENDPOINT", "CLIENTCONFIG", "TLSCA"])
+def test_a_misspelt_variable_neither_selects_the_default_cluster_nor_turns_tls_off(
+    kvstore, monkeypatch, name
+):
+    with monkeypatch.context() as patch:
+        patch.delenv("KVSTORE_ENDPOINTS")
+        patch.setenv(f"KVSTORE_{name}", "x")
+        patch.setattr("kvstore.cli.options.Options.run", lambda *_: pytest.fail("it has called"))
+        refused = kvstore("increment", "a")
+    assert (refused.code, "did you mean KVSTORE_" in error_line(refused)) == (2, True)
+
+
+@pytest.mark.parametrize("name", ["TIMEOUTS", "ENDPOINT", "STRICT"])
+def test_an_unknown_variable_that_cannot_mislead_stops_no_command(kvstore, monkeypatch, name):
+    monkeypatch.setenv(f"KVSTORE_{name}", "1")
+    assert kvstore("put", "a", "1").code == kvstore("count").code == 0
 
 
 def test_minus_zero_is_still_a_key_and_a_value(kvstore):
@@ -159,25 +166,21 @@ def test_on_windows_a_backslash_escapes_only_a_quote(monkeypatch, line, words):
     assert found == words
 
 
+@pytest.mark.parametrize("question", ["get absent", "put a 1 --if-revision 9"])
+def test_a_piped_shell_continues_after_the_answer_no(kvstore, standard_input, question):
+    standard_input(f"{question}\nput b 1\n".encode())
+    assert (kvstore("shell").code, kvstore("exists", "b").code) == (0, 0)
+
+
 @pytest.mark.parametrize(
     ("failing", "code"),
-    [("get absent", 0), ("put a 1 --if-revision 9", 0), ("put '' 1", 0), ("putt a 1", 2)],
+    [("put '' 1", 5), ("putt a 1", 2), ("count --prefix ''", 2), ('put a {"a":1}', 2)],
 )
-@pytest.mark.usefixtures("lenient")
-def test_a_piped_shell_continues_and_reports_a_failure_at_the_end(
-    kvstore, standard_input, failing, code
-):
-    standard_input(f"{failing}\nput b 1\n".encode())
-    assert (kvstore("shell").code, kvstore("exists", "b").code) == (code, 0)
+def test_a_piped_shell_stops_at_a_failure(kvstore, standard_input, failing, code):
+    standard_input(f"put old 1\n{failing}\ndelete old\n".encode())
+    assert (kvstore("shell").code, kvstore("scan", "--keys-only").out) == (code, b"old\n")
 
 
-@pytest.mark.parametrize("failing", ["put '' 1", "count --prefix ''", 'put a {"a":1}'])
-def test_in_strict_mode_a_piped_shell_stops_at_a_mistake(kvstore, standard_input, failing):
-    standard_input(f"{failing}\nput b 1\n".encode())
-    assert (kvstore("shell").code, kvstore("count").out) == (2, b"0\n")
-
-
-@pytest.mark.usefixtures("lenient")
 def test_a_piped_shell_without_a_cluster_fails(command, standard_input):
     standard_input(b"put a 1\n")
     assert command("shell", "--endpoints", "127.0.0.1:1", "--timeout", "0.1").code == 3

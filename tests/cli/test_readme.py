@@ -35,7 +35,6 @@ def environment(tmp_path: Path) -> Iterator[dict[str, str]]:
     variables["XDG_STATE_HOME"] = str(tmp_path)
     variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"
     variables["KVSTORE_TIMEOUT"] = "20"
-    variables["KVSTORE_STRICT"] = "1"
     yield variables
     if (tmp_path / "kvstore" / "local" / "cluster.json").exists():
         subprocess.run(["kvstore", "local", "down"], env=variables, check=True)

@@ -23,7 +23,7 @@ from kvstore.cli.commands import subcommands
 from kvstore.cli.shell import BUILT_IN, NOT_IN_SHELL, PROMPT, completions
 from kvstore.local import LocalCluster
 from tests.client.background import BackgroundCluster
-from tests.conftest import Command, Finished
+from tests.conftest import Command, Finished, error_line
 
 KVSTORE = (sys.executable, "-m", "kvstore")
 UNREACHABLE = "127.0.0.1:1"
@@ -65,44 +65,25 @@ def test_a_script_may_have_windows_encodings_and_line_endings(shell: Shell) -> N
     assert (finished.out.splitlines()[-1], finished.err) == (b"2", "")
 
 
-@pytest.mark.usefixtures("lenient")
-def test_a_failure_is_one_sentence_and_the_next_command_runs(shell: Shell) -> None:
-    finished = shell(
-        "get missing",
-        "frobnicate",
-        "put a",
-        "get 'a",
-        "put a -",
-        "import -",
-        "restore -",
-        "serve --node-id n1",
-        "shell",
-        "exit now",
-        "timing perhaps",
-        f"get a --endpoints {UNREACHABLE} --timeout 0.2",
-        "put a 1",
-        "get a",
-    )
-    assert finished.code == 2
-    assert finished.out.splitlines()[-1] == b"1"
-    sentences = finished.err.splitlines()
-    expected = (
-        "there is no key missing",
-        "no such command 'frobnicate'",
-        "missing argument 'VALUE' (see kvstore put --help)",
-        "the line cannot be read: no closing quotation",
-        "- stands for standard input",
-        "- stands for standard input",
-        "- stands for standard input",
-        "serve does not run inside of the shell",
-        "shell does not run inside of the shell",
-        "exit and quit take no arguments",
-        "timing is on or off, not 'perhaps'",
-        "",
-    )
-    for sentence, words in zip(sentences, expected, strict=True):
-        assert sentence.startswith("kvstore: ")
-        assert words in sentence
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ("frobnicate", "no such command 'frobnicate'"),
+        ("put a", "missing argument 'VALUE' (see kvstore put --help)"),
+        ("get 'a", "the line cannot be read: no closing quotation"),
+        ("put a -", "- stands for standard input"),
+        ("import -", "- stands for standard input"),
+        ("restore -", "- stands for standard input"),
+        ("serve --node-id n1", "serve does not run inside of the shell"),
+        ("shell", "shell does not run inside of the shell"),
+        ("exit now", "exit and quit take no arguments"),
+        ("timing perhaps", "timing is on or off, not 'perhaps'"),
+    ],
+)
+def test_a_mistake_is_one_sentence_and_ends_a_script(shell: Shell, line: str, words: str) -> None:
+    finished = shell(line, "put a 1")
+    assert (finished.code, finished.out) == (2, b"")
+    assert words in error_line(finished)
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,6 @@ class Operator:
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "CHECKOUT": str(ROOT),
             "KVSTORE_TIMEOUT": "60",
-            "KVSTORE_STRICT": "1",
         }
 
     def read(self, page: str) -> None:

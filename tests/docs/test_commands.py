@@ -40,7 +40,6 @@ def test_a_console_block_prints_the_documented_output(
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "KVSTORE_ENDPOINTS": endpoints,
         "KVSTORE_TIMEOUT": "20",
-        "KVSTORE_STRICT": "1",
     }
     for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
         # A trailing backslash continues the line.

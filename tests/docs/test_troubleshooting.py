@@ -60,7 +60,7 @@ def outages(command, cluster):
     yield command("health", cluster.endpoints.split(",")[1])
 
 
-def test_each_message_on_the_page_is_printed(command, tmp_path, monkeypatch, lenient):
+def test_each_message_on_the_page_is_printed(command, tmp_path, monkeypatch):
     section = PAGE.read_text().partition("## Error messages")[2]
     messages = re.findall(r"^\| `(.+?)` \|", section, re.MULTILINE)
     with LocalCluster(nodes=2, partitions=1, replicas=2, data_dir=tmp_path / "cluster") as cluster:

@@ -79,11 +79,13 @@ def test_a_single_node_cluster_survives_kill_start_down_and_up(
         "address": endpoints,
         "pid": None,
     }
-    assert "n1 is down" in error_line(command("local", "kill", "n1", *at))
+    repeated = command("local", "kill", "n1", *at)
+    assert (repeated.code, repeated.err) == (0, "kvstore: n1 is down already\n")
 
     assert command("local", "start", "n1", *at).code == 0
     assert command(*there, "get", "key").out == b"value"
-    assert "n1 is already running" in error_line(command("local", "start", "n1", *at))
+    repeated = command("local", "start", "n1", *at)
+    assert (repeated.code, repeated.err) == (0, "kvstore: n1 is already running\n")
     assert command("local", "pause", "n1", *at).code == 0
     assert "n1 is paused, not down: resume it" in error_line(command("local", "start", "n1", *at))
     assert command("local", "resume", "n1", *at).code == 0

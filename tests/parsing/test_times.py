@@ -67,9 +67,7 @@ def test_an_end_without_milliseconds_includes_its_second(text, added_ms):
 
 
 @pytest.mark.parametrize("zone", [None, "", "America/NewYork"])
-def test_without_a_valid_zone_undo_refuses_a_clock_time_and_other_commands_warn(
-    zone, command, monkeypatch, tmp_path
-):
+def test_without_a_valid_zone_commands_refuse_a_clock_time(zone, command, monkeypatch, tmp_path):
     monkeypatch.setenv("TZ", zone or "")
     time.tzset()
     if zone is None:
@@ -81,7 +79,8 @@ def test_without_a_valid_zone_undo_refuses_a_clock_time_and_other_commands_warn(
         for example in ("10m", "14:02-05:00"):
             assert example in refusal
             assert "no continuous backup" in command("undo", *words, "--since", example).err
-    assert "14:02 is read as UTC" in command("get", *words, "--at", "14:02").err
+    for line in (("get", *words, "--at"), ("history", *words, "--since"), ("restore", "x", "--at")):
+        assert "TZ names no time zone" in command(*line, "14:02").err
 
 
 @pytest.mark.parametrize("zone", ["UTC", "GMT0BST,M3.5.0,M10.5.0", "EST5"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from kvstore.cli.admin.users import add_name, apply_access_change, users_of
+from kvstore.cli.admin.users import add_name, apply_access_change, confirm, users_of
 from kvstore.cli.options import Options, Output, keep_spaces, write_rows
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.codec.text import to_cell, to_json
@@ -57,9 +57,9 @@ def add_remove(parser: Parser) -> None:
     examples:
       kvstore role remove app
 
-    The exit code is 5 if there is no such role.
+    The command can be repeated: if there is no such role, it says so and exits with 0.
 
-    JSON: {"role"}.
+    JSON: {"role", "changed"}.
     """
     add_name(parser, "role", "Which role.")
     parser.set_defaults(run=_remove)
@@ -67,9 +67,9 @@ def add_remove(parser: Parser) -> None:
 
 def _remove(options: Options, args: Namespace) -> None:
     role = args.role
-    apply_access_change(
-        options, lambda users: users.remove_role(role), f"role {role} is removed", role=role
-    )
+    existed = options.run(lambda client: users_of(client).remove_role(role))
+    absent = f"nothing was changed: there is no role {role}"
+    confirm(options, f"role {role} is removed" if existed else absent, role=role, changed=existed)
 
 
 def add_list(parser: Parser) -> None:

@@ -207,4 +207,4 @@ def _standard_input() -> bytes:
     sys.stdin = io.TextIOWrapper(io.BytesIO(data))
     if data:
         return data
-    raise NeedsFullClient("the full CLI warns of this input")
+    raise NeedsFullClient("the full CLI refuses an empty input")

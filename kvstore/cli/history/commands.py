@@ -114,7 +114,7 @@ def add_undo(parser: Parser) -> None:
     """
     _add_keys(parser)
     text = "When the mistake began: 14:02, 10m, or a time from kvstore history. Required."
-    parser.option("--since TIME", text, _start_time)
+    parser.option("--since TIME", text, point_in_time)
     parser.option("--until TIME", "When the mistake ended. [default: now]", _end_time)
     text = "Leave keys that were written again later. This can undo a part of a transaction."
     parser.switch("--skip-changed", text)
@@ -140,12 +140,6 @@ def _add_keys(parser: Parser) -> None:
     parser.prefix_option("The keys with the prefix P, instead of one key.")
     parser.extra_argument_hint = "one KEY, and quotes around a time that contains a space"
     add_backup_option(parser)
-
-
-def _start_time(text: str) -> int:
-    from kvstore.parsing.times import parse_time  # noqa: PLC0415 - not for --help
-
-    return parse_time(text, needs_zone=True)
 
 
 def _end_time(text: str) -> int:

@@ -104,6 +104,13 @@ def test_read_only_prefixes_are_listed_with_the_command_that_lifts_them(
     assert status(found, "--check").code == 0
 
 
+def test_the_first_line_tells_a_dead_node_from_an_outage(status: Status) -> None:
+    degraded = cluster_of(partitions=1, down="n2")
+    outage = replace(degraded, partitions=(replace(degraded.partitions[0], leader=None),))
+    ends = [status(each).out.splitlines()[0].partition(b": ")[2] for each in (degraded, outage)]
+    assert ends == [b"not all nodes answer, but all partitions serve", b"not all partitions serve"]
+
+
 def test_scripts_get_a_line_for_each_node_and_partition(status: Status) -> None:
     found = cluster_of(partitions=1, down="n2")
     piped = status(found).out

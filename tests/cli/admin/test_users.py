@@ -38,8 +38,10 @@ def test_users_and_roles_are_created_listed_and_removed(at_cluster: Command) -> 
 
     assert at_cluster("user", "token", "cli-ann", "--revoke", ids[0]).out == b""
     assert ids[0].encode() not in at_cluster("user", "list").out
-    assert at_cluster("user", "revoke", "cli-ann", "cli-app").code == 0
-    assert at_cluster("role", "remove", "cli-app").code == 0
+    for words in (("user", "revoke", "cli-ann", "cli-app"), ("role", "remove", "cli-app")):
+        first, repeated = at_cluster(*words), at_cluster(*words)
+        assert (first.code, "nothing was changed" in first.err) == (0, False)
+        assert (repeated.code, "nothing was changed" in repeated.err) == (0, True)
     assert at_cluster("user", "remove", "cli-ann").code == 0
     assert b"cli-ann" not in at_cluster("user", "list").out
 
@@ -61,7 +63,6 @@ def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Co
         ("user", "token", "cli-bob", "--revoke", " "),
         ("user", "revoke", "cli-bob", "no-such-role"),
         ("user", "remove", "cli-bobb"),
-        ("role", "remove", "no-such-role"),
     ):
         refused = at_cluster(*words)
         assert refused.code == 5

@@ -235,13 +235,10 @@ def test_the_local_backup_does_not_answer_for_another_cluster_that_is_down(
     assert site.run(site.words(f"{line} --endpoints {{n1}}")).code == 0
 
 
-def test_empty_endpoints_do_not_replace_those_before_the_name(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv("KVSTORE_STRICT", raising=False)
+def test_empty_endpoints_do_not_replace_those_before_the_name(site: Site) -> None:
     site.run(["put", "only-here", "1"])
     result = site.run(site.words("--endpoints {standby} delete only-here --endpoints ''"))
-    assert (result.code, site.run(["get", "only-here"]).text) == (1, "1")
+    assert (result.code, site.run(["get", "only-here"]).text) == (2, "1")
 
 
 def test_a_key_without_a_certificate_in_the_environment_fails_no_command(
