@@ -8,7 +8,7 @@ import socket
 import ssl
 import subprocess
 import sys
-from itertools import count, takewhile
+from itertools import count
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
@@ -18,7 +18,7 @@ from kvstore import Client, LocalCluster
 from kvstore.local.gateways import REDIS
 from kvstore.local.plan import HOST, free_ports
 from tests.conftest import Command, error_line
-from tests.redis.processes import connected, gateway, readiness, started
+from tests.redis.processes import connected, gateway, readiness
 from tests.support.certs import Certs
 
 pytestmark = pytest.mark.process
@@ -44,6 +44,7 @@ def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
         with (
             gateway(
                 *reach,
+                *admin,  # the gateway must not lend these rights to its clients
                 f"--listen={HOST}:0",
                 f"--listen-tls-cert={own.cert}",
                 f"--listen-tls-key={own.key}",
@@ -72,10 +73,6 @@ def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
             certs.make(nodes=["n1"])
             with connected(port, own.ca) as renewed:
                 assert renewed("QUIT") == "+OK"
-
-        with started(*reach, *admin, f"--listen={HOST}:0") as process:
-            start = takewhile(lambda line: "the gateway serves" not in line, process.stderr)
-            assert any("need no password" in line for line in start)
 
 
 def test_a_gateway_starts_and_serves_while_the_partition_of_its_prefix_has_no_majority() -> None:

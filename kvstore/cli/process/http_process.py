@@ -6,7 +6,6 @@ import asyncio
 from argparse import Namespace
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -37,8 +36,7 @@ _HEALTH_TIMEOUT_S: Final = 1.0
 
 def run_http_gateway(options: Options, args: Namespace) -> None:
     """Runs the HTTP gateway until SIGTERM or Ctrl-C. Raises ConfigurationError."""
-    # A certificate would give its rights to every request without a token.
-    run_gateway(replace(options, tls_cert=None, tls_key=None), args, _serve)
+    run_gateway(options, args, _serve)
 
 
 async def _serve(process: GatewayProcess) -> None:
