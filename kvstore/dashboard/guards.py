@@ -1,12 +1,12 @@
-"""Protects the dashboard from requests by other web sites. Does no I/O.
+"""Protects the dashboard from other users and from other web sites. Does no I/O.
 
-The dashboard is open to anyone who can reach its port. Other web sites can reach it too,
-through a visitor's browser. A request that changes the cluster also needs a secret, which appears
-only in the URL that `kvstore dashboard` prints.
+Every user of the machine can reach the dashboard's port, and so can other web sites, through a
+visitor's browser. The secrets that keep them out are in the URL that `kvstore dashboard` prints.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from hmac import compare_digest
 from http import HTTPStatus
 
@@ -15,6 +15,33 @@ from kvstore.net.http1 import HttpRequest, HttpResponse
 from kvstore.security.origins import is_allowed_host, is_cross_site
 
 SECRET_HEADER = "x-kvstore-secret"  # noqa: S105 - a name
+
+
+@dataclass(frozen=True, slots=True)
+class Secrets:
+    """What a visitor must know to see the page, and to change the cluster."""
+
+    root: str = ""
+    """A slash and a secret, with which all paths begin. Empty if anybody may see the page."""
+    changes: str | None = None
+    """The secret that changes need. None if the page is read-only."""
+    ticket: str = ""
+    """A path that leads to `link`, but only once. The browser is started with it, because other
+    users can read the browser's command line. Empty if `link` has no secret."""
+
+    @property
+    def link(self) -> str:
+        """The path and the fragment of the page's URL."""
+        return f"{self.root}/#changes={self.changes}" if self.changes else f"{self.root}/"
+
+    def is_ticket(self, path: str) -> bool:
+        """Returns whether `path` is the ticket."""
+        return bool(self.ticket) and compare_digest(path.encode(), self.ticket.encode())
+
+    def path_below_root(self, path: str) -> str | None:
+        """Returns the rest of `path` after the root, or None if it begins with anything else."""
+        start, rest = path[: len(self.root)], path[len(self.root) :]
+        return rest if compare_digest(start.encode(), self.root.encode()) else None
 
 
 def reject_cross_site(request: HttpRequest, listen_host: str) -> HttpResponse | None:

@@ -15,6 +15,7 @@ from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.node_metrics import NodeMetrics, parse_metrics
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import NodeId, PartitionId
+from kvstore.dashboard.guards import Secrets
 from kvstore.dashboard.server import serve_dashboard
 from kvstore.errors import Unavailable
 from kvstore.system.exposition import MetricKind, metric_lines
@@ -92,15 +93,17 @@ class CannedClient:
 
 @contextmanager
 def served(
-    client: CannedClient | AsyncClient, listen: str | None = None, secret: str | None = None
+    client: CannedClient | AsyncClient, listen: str | None = None, secrets: Secrets | None = None
 ) -> Iterator[str]:
     """Serves the dashboard of a cluster on another thread, and yields its address."""
     started: Future[tuple[str, Callable[[], object]]] = Future()
 
     async def serve() -> None:
         ended, loop = asyncio.Event(), asyncio.get_running_loop()
-        async with serve_dashboard(cast("AsyncClient", client), listen, secret) as address:
-            started.set_result((address, lambda: loop.call_soon_threadsafe(ended.set)))
+        async with serve_dashboard(
+            cast("AsyncClient", client), listen, secrets or Secrets()
+        ) as server:
+            started.set_result((f"{server}/", lambda: loop.call_soon_threadsafe(ended.set)))
             await ended.wait()
         # A browser may have just connected, and a connection is closed only once it is served.
         await settled()

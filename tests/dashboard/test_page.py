@@ -12,7 +12,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from kvstore import Client, LocalCluster
+from kvstore import AsyncClient, Client, LocalCluster
+from kvstore.dashboard.guards import Secrets
 from kvstore.local.plan import free_ports
 from tests.dashboard.canned import KEYS, CannedClient, served
 from tests.dashboard.clusters import cluster_of
@@ -241,3 +242,14 @@ def test_no_sentence_follows_a_command_on_its_line(browser: Browser) -> None:
         page = browser.open(address)
         page.until("document.getElementById('more').innerText.includes('--dead')")
         assert "kvstore node remove n2 --dead\n" in page.text("#more")
+
+
+def test_the_page_works_at_its_secret_address_to_which_the_ticket_leads(
+    browser: Browser, cluster: LocalCluster
+) -> None:
+    secrets = Secrets(root="/root", changes="changes", ticket="/ticket")
+    with served(AsyncClient(cluster.endpoints), secrets=secrets) as address:
+        opened = browser.open(f"{address}ticket")
+        opened.until("location.pathname == '/root/'")
+        opened.until("document.querySelectorAll('#nodes tbody tr').length == 3")
+        assert opened.run("sessionStorage.getItem('kvstore-secret')") == "changes"

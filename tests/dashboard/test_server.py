@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.dashboard import server
+from kvstore.dashboard.guards import Secrets
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import free_ports
 from tests.dashboard.canned import CannedClient, served
@@ -30,7 +31,7 @@ def canned() -> CannedClient:
 @pytest.fixture(scope="module")
 def port(canned: CannedClient) -> Iterator[int]:
     (found,) = free_ports("127.0.0.1", 1)
-    with served(canned, f"127.0.0.1:{found}", SECRET):
+    with served(canned, f"127.0.0.1:{found}", Secrets(changes=SECRET)):
         yield found
 
 

@@ -134,3 +134,21 @@ def test_a_token_that_could_not_be_printed_is_revoked(
     assert b"was revoked" in lost.stderr
     assert "cli-eve roles=- tokens=-" in at_cluster("user", "list").out.decode()
     assert at_cluster("user", "remove", "cli-eve").code == 0
+
+
+@pytest.mark.parametrize(
+    ("flags", "before", "after"),
+    [((), 0o644, 0o600), (("--revoke-others", "--output=json"), 0o666, 0o600), ((), 0o640, 0o640)],
+)
+def test_the_file_of_a_token_is_closed_to_other_users(
+    at_cluster: Command, cluster: LocalCluster, tmp_path: Path, flags, before: int, after: int
+) -> None:
+    assert at_cluster("user", "add", "cli-fay").code == 0
+    file = tmp_path / "app.env"
+    file.write_text("TOKEN=")
+    file.chmod(before)
+    words = [sys.executable, "-m", "kvstore", "--endpoints", cluster.endpoints, "user", "token"]
+    with file.open("a") as output:
+        subprocess.run([*words, "cli-fay", *flags], stdout=output, check=True)
+    assert ("kvstore_" in file.read_text(), file.stat().st_mode & 0o777) == (True, after)
+    assert at_cluster("user", "remove", "cli-fay").code == 0
