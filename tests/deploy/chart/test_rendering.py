@@ -127,6 +127,7 @@ def test_the_chart_installs_this_release() -> None:
 
 def test_options_are_off_by_default(default: Manifests) -> None:
     assert default.keys() == {
+        "NetworkPolicy/kvstore",
         "StatefulSet/kvstore",
         "Service/kvstore",
         "Service/kvstore-nodes",

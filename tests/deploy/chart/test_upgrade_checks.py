@@ -22,6 +22,8 @@ MIRROR = {"enabled": True, "source": {"endpoints": "source:7001"}}
 ONE, TWO = ({"replicaCount": count, "founders": count} for count in (1, 2))
 FIVE = {"replicaCount": 5}
 CHECKED = {"jobs": {"checkSettings": True}}
+AUTH_OFF = {"settings": {"auth": "off"}}
+BALANCED = {"service": {"type": "LoadBalancer"}}
 LARGER = {"persistence": {"size": "11Gi"}}
 
 
@@ -56,6 +58,9 @@ def names(jobs):
         (OPTIONAL_TLS, OPTIONAL_TLS | LOGINS, "needs TLS to be required"),
         (OPTIONAL_TLS, {"settings": {"tls": "optional"}}, "needs tls.secretName"),
         (OPTIONAL_TLS, {"tls": {"secretName": "certs", "clients": False}}, "would refuse clients"),
+        ({}, BALANCED, "service.type is LoadBalancer"),
+        (TLS, TLS | {"service": {"type": "NodePort"}}, "service.type is NodePort"),
+        (AUTH_OFF, BALANCED, "set `settings: {auth: off}`"),
         ({}, {"founders": 1}, "use --set founders=3"),
         ({}, {"persistence": {"size": "1Gi"}}, "volumes cannot shrink"),
         ({}, LARGER, "patch pvc data-kvstore-0 data-kvstore-1 data"),
@@ -107,6 +112,59 @@ def test_the_notes_call_a_release_open_only_if_that_is_certain(last_of):
     assert claim in last_of(LOGINS, TLS | {"settings": {"auth": "off"}}).notes
     assert claim not in last_of(LOGINS, TLS).notes
     assert claim not in last_of(TLS).notes  # its volumes may be those of a release with logins
+
+
+def of_kind(revision, kind: str) -> list[dict]:
+    return [each for each in revision.objects if each["kind"] == kind]
+
+
+def consents(revision) -> list[str]:
+    """Returns the values that the nodes get for KVSTORE_ALLOW_ANONYMOUS."""
+    (nodes,) = of_kind(revision, "StatefulSet")
+    variables = nodes["spec"]["template"]["spec"]["containers"][0]["env"]
+    return [each["value"] for each in variables if each["name"] == "KVSTORE_ALLOW_ANONYMOUS"]
+
+
+@pytest.mark.parametrize("history", [({},), (TLS,), (LOGINS, TLS | AUTH_OFF)])
+def test_without_logins_only_the_namespace_reaches_the_keys(last_of, history):
+    revision = last_of(*history)
+    (policy,) = of_kind(revision, "NetworkPolicy")
+    _own, clients, monitoring = policy["spec"]["ingress"]
+    assert clients["from"] == [{"podSelector": {}}]
+    assert monitoring == {"from": [{"namespaceSelector": {}}], "ports": [{"port": 7010}]}
+    assert "admits only networkPolicy.clients" in revision.notes
+    assert consents(revision) == ["true"]
+
+
+def test_with_logins_there_is_a_policy_only_on_request(last_of):
+    assert of_kind(last_of(LOGINS), "NetworkPolicy") == consents(last_of(LOGINS)) == []
+    assert of_kind(last_of(LOGINS, TLS), "NetworkPolicy") == []  # the nodes keep their logins
+    (policy,) = of_kind(last_of(LOGINS | {"networkPolicy": {"enabled": True}}), "NetworkPolicy")
+    assert "7010" not in json.dumps(policy)
+
+
+@pytest.mark.parametrize("values", [LOGINS, AUTH_OFF])
+def test_a_load_balancer_needs_logins_or_consent(last_of, values):
+    services = of_kind(last_of(values | BALANCED), "Service")
+    assert "LoadBalancer" in [each["spec"].get("type") for each in services]
+
+
+def test_the_notes_say_that_reused_values_leave_a_release_open(last_of):
+    revision = last_of({"networkPolicy": {"enabled": False}})
+    assert (of_kind(revision, "NetworkPolicy"), consents(revision)) == ([], ["true"])
+    assert "--reuse-values" in revision.notes
+    assert "--set networkPolicy.enabled=auto" in revision.notes
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"settings": {"allow-anonymous": True}},
+        {"extraEnv": [{"name": "KVSTORE_ALLOW_ANONYMOUS", "value": "true"}]},
+    ],
+)
+def test_a_consent_that_was_given_before_the_upgrade_is_not_repeated(last_of, values):
+    assert consents(last_of(values)) == ["true"]
 
 
 def test_new_settings_and_images_need_no_job_by_default(last_of):

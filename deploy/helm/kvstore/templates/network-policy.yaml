@@ -1,5 +1,6 @@
 {{- $policy := .Values.networkPolicy | default dict -}}
-{{- if $policy.enabled -}}
+{{- $mode := include "kvstore.networkPolicy" . -}}
+{{- if $mode -}}
 {{- $own := omit (include "kvstore.selector" (list . "node") | fromYaml) "app.kubernetes.io/component" -}}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -19,7 +20,8 @@ spec:
     - from: {{- toYaml . | nindent 8 }}
       ports: [{port: 7001}, {port: 6379}, {port: 7080}]
     {{- end }}
-    {{- with $policy.monitoring }}
+    {{- /* A policy that nobody has asked for must not cut off Prometheus. Metrics name no keys. */}}
+    {{- with $policy.monitoring | default (ternary (list (dict "namespaceSelector" dict)) list (eq $mode "auto")) }}
     - from: {{- toYaml . | nindent 8 }}
       ports: [{port: 7010}]
     {{- end }}
