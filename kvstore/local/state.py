@@ -52,7 +52,8 @@ class Place:
     """How to run a node in a different network than this process, such as a network namespace."""
 
     host: str
-    """The host on which the node listens, and at which this process reaches it."""
+    """The host on which the node listens, and at which this process reaches it. Unless the cluster
+    is secure, whoever reaches that host may read and write."""
     command: tuple[str, ...]
     """A wrapper program and its arguments. It must exec the node's command line."""
 

@@ -16,7 +16,7 @@ from kvstore.errors import (
 )
 from kvstore.node.datadir.directory_layout import unusable_directory_error
 from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.inheritance import StricterPeer
+from kvstore.node.inheritance import SecurityInheritance, StricterPeer
 from kvstore.node.joining.auto_join import resolve_auto_join
 from kvstore.node.joining.cluster_checks import check_listed_cluster
 from kvstore.node.local_member import ReplicaReplaced
@@ -37,6 +37,8 @@ _WRONG_PATHS: Final = (PermissionError, NotADirectoryError, IsADirectoryError)
 async def start_node(settings: NodeSettings, dependencies: NodeDependencies) -> Node:
     """Starts a node, after deciding whether it founds, joins or rejoins its cluster, and confirms
     its address."""
+    # This comes first, because --auto-join may wait for other nodes, or set the data aside.
+    await SecurityInheritance(settings, dependencies).check_exposure()
     await check_listed_cluster(settings, dependencies.files, dependencies.open_channel)
     settings, decision = await resolve_auto_join(settings, dependencies)
     settings = await with_advertised_address(settings)

@@ -85,7 +85,8 @@ def test_a_service_that_cannot_listen_yet_is_restarted(
 ) -> None:
     source, target = (f"{HOST}:{port}" for port in free_ports(HOST, 2))
     arguments = {
-        "": f"serve --node-id=n1 --listen={late} --initial-nodes=n1={late} --data-dir=data",
+        "": f"serve --node-id=n1 --listen={late} --initial-nodes=n1={late} --data-dir=data"
+        " --allow-anonymous",
         "-mirror": f"mirror --endpoints={source} --to={target} --metrics-listen={late}",
         "-redis": f"redis --endpoints={source} --listen={late}",
         "-http": f"http --endpoints={source} --listen={late}",

@@ -12,7 +12,7 @@ from tests.docker.users_project import DATA, IMAGE, run
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]
 
 NAME = f"hidden{os.getpid()}"
-SETTINGS = ("NODE_ID=n1", "INITIAL_NODES=n1=127.0.0.1:7001", "PARTITIONS=1")
+SETTINGS = ("NODE_ID=n1", "INITIAL_NODES=n1=127.0.0.1:7001", "PARTITIONS=1", "ALLOW_ANONYMOUS=true")
 NODE = ("docker", "run", "--network=none", *(f"--env=KVSTORE_{each}" for each in SETTINGS))
 OUTER = f"--volume={NAME}:/var/lib/kvstore"
 

@@ -18,6 +18,7 @@ RELEASE = V0_10.commit
 NAME = f"released{os.getpid()}"
 PIP_SETTINGS = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "PIP_TRUSTED_HOST", "PIP_CERT")
 SETTINGS = ["KVSTORE_NODE_ID=n1", "KVSTORE_INITIAL_NODES=n1=127.0.0.1:7001", "KVSTORE_PARTITIONS=1"]
+SETTINGS += ["KVSTORE_ALLOW_ANONYMOUS=true"]  # which the release ignores
 
 
 @pytest.fixture(scope="module")

@@ -25,6 +25,7 @@ def run(*words: str, cwd: Path | None = None) -> str:
 def node(name: str, nodes: str, **settings: object) -> dict[str, object]:
     """Returns the service of a small node."""
     variables = {"KVSTORE_NODE_ID": name, "KVSTORE_INITIAL_NODES": nodes, "KVSTORE_PARTITIONS": "2"}
+    variables["KVSTORE_ALLOW_ANONYMOUS"] = "true"
     service = {"image": IMAGE, "pull_policy": "never", "healthcheck": {"disable": True}}
     return {**service, "environment": variables, **settings}
 

@@ -113,7 +113,8 @@ class Operator:
         self.stop(node)
         self._command_lines[node] += f" {more}"
         home, log = self.folder / node, self.folder / f"{node}.log"
-        home.mkdir(exist_ok=True)
+        (home / "etc/kvstore").mkdir(parents=True, exist_ok=True)
+        (home / "etc/kvstore/security.toml").write_text("allow_anonymous = true\n")
         log.unlink(missing_ok=True)
         command = re.sub(r"(?= /(etc|var/lib)/kvstore) ", f" {home}", self._command_lines[node])
         argv = [sys.executable, "-P", "-m", *shlex.split(self._local(command))]

@@ -16,8 +16,6 @@ from tests.docs.console import Operator
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
-NODES = ("n1", "n2", "n3")
-
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="the page uses the openssl command")
 def test_the_commands_of_the_security_page_work_as_documented(tmp_path: Path) -> None:
@@ -26,10 +24,8 @@ def test_the_commands_of_the_security_page_work_as_documented(tmp_path: Path) ->
         operator.follow("Set it up")
         operator.start_like("n1", "n2")
         operator.start_like("n1", "n3")
-        operator.follow("Set it up")
+        operator.follow("Create the first admin")
         operator.follow("Users and roles")
-        for node in NODES:
-            operator.restart(node, "--auth on")
         operator.wait_until_healthy()
         operator.follow("Tokens")
         operator.follow("If no admin can log in")

@@ -25,6 +25,8 @@ def connecting_and_starting(command, cluster, folder):
     yield refused
     yield command("local", "up", f"--data-dir={folder}/second", "--base-port", port)
     yield command("serve", "--node-id=n1", "--listen", gateway, f"--data-dir={folder}/node")
+    node = "--node-id=n1", f"--initial-nodes=n1={gateway}", f"--data-dir={folder}/node"
+    yield command("serve", "--check", f"--listen=0.0.0.0:{port}", *node)
 
 
 def writing(command, folder):

@@ -238,6 +238,7 @@ def join(job: Job) -> None:
             "n4",
             *(*KVSTORE, "serve", "--node-id", "n4", "--listen", f"{newcomer.address}:7000"),
             *("--data-dir", job.folder / "n4", "--join", job.cluster.endpoints),
+            "--allow-anonymous",
             stderr=DEVNULL,
         )
         block_until(has_joined, "the new node has its partitions", within_s=ENOUGH_S)

@@ -91,7 +91,7 @@ def test_a_secure_cluster_with_round_trips_of_300_ms_serves_stale_reads_and_repl
         hosts.start(
             "n4",
             *(*KVSTORE, "serve", "--node-id=n4", "--zone=b", f"--listen={address}:24000"),
-            *(f"--data-dir={tmp_path}/n4", f"--join={cluster.endpoints}"),
+            *(f"--data-dir={tmp_path}/n4", f"--join={cluster.endpoints}", "--allow-anonymous"),
             f"--tls-ca={certificates}/ca.pem",
             *(f"--tls-cert={certificates}/n4.pem", f"--tls-key={certificates}/n4.key"),
         )

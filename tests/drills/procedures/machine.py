@@ -25,6 +25,8 @@ class Machine:
         """The interpreter of the installed release, or "" for this checkout."""
         self.settings = tomllib.loads(_SHIPPED.read_text()) | settings
         del self.settings["metrics_listen"]  # all machines share one host
+        for name in ("tls_ca", "tls_cert", "tls_key", "auth"):
+            del self.settings[name]  # a procedure turns these on in the running cluster
         self.job: Job | None = None
         folder.mkdir()
 
