@@ -384,6 +384,23 @@ def test_draining_hands_all_leadership_over(world: World) -> None:
     assert not any(replica.is_leader for replica in member.host.replicas.values())
 
 
+def test_a_stopping_node_waits_until_its_last_leadership_has_moved(world: World) -> None:
+    """A stop that leaves a leader behind pauses that partition for an election timeout."""
+    for me in world.members_ids:
+        world.members[me].host.transfer_leadership(META_GROUP, TWO)
+    world.until(lambda: world.members[TWO].host.replicas[META_GROUP].is_leader)
+    member = world.members[TWO]
+    for group, replica in member.host.replicas.items():
+        if replica.is_leader and group != META_GROUP:
+            member.host.transfer_leadership(group, ONE)
+    world.until(lambda: sum(each.is_leader for each in member.host.replicas.values()) == 1)
+
+    member.leader_balancer.drain()
+    assert member.leader_balancer.is_handing_over
+    world.until(lambda: not member.leader_balancer.is_handing_over)
+    assert not any(replica.is_leader for replica in member.host.replicas.values())
+
+
 def test_no_group_returns_to_a_node_however_long_its_stop_takes(world: World) -> None:
     member = world.members[ONE]
     member.leader_balancer.drain()

@@ -4,13 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.errors import InvalidArgument, Unavailable
-from kvstore.proof.bench.load import LoadPlan, LoadRunner, NextOperation, OpenLoopSchedule
+from kvstore.proof.bench.load import (
+    LoadPlan,
+    LoadRunner,
+    NextOperation,
+    OpenLoopSchedule,
+    preload_keys,
+)
 from kvstore.proof.bench.outcome import LoadResult
 from kvstore.proof.bench.workloads import PUT, BenchOperation, batch_workload
 from tests.support.virtual_time import clock_ns, run
@@ -137,3 +145,21 @@ def test_due_before_agrees_with_the_due_times(
     count = schedule.due_before(time_ns)
     assert schedule.due_ns(count) >= time_ns
     assert count == 0 or schedule.due_ns(count - 1) < time_ns
+
+
+@pytest.mark.parametrize(("value_bytes", "keys"), [(8, 600), (256 << 10, 100), (16 << 20, 2)])
+def test_loading_holds_few_bytes_however_large_the_values_are(value_bytes: int, keys: int) -> None:
+    """More would overfill the client's queue, and take gigabytes before a refusal."""
+    in_flight, peaks = {}, []
+
+    async def put(key: bytes, value: bytes) -> None:
+        in_flight[key] = len(value)
+        peaks.append(sum(in_flight.values()))
+        await asyncio.sleep(0.001)
+        del in_flight[key]
+
+    run(
+        preload_keys(SimpleNamespace(put=put), replace(plan(1), keys=keys, value_bytes=value_bytes))
+    )
+    assert len(peaks) == keys
+    assert max(peaks) == min(512 * value_bytes, 16 << 20)

@@ -435,3 +435,9 @@ def test_the_engine_folder_is_made_private_even_if_it_already_exists(tmp_path: P
     path.chmod(0o755)
     RocksEngine(str(path)).close()
     assert path.stat().st_mode & 0o077 == 0
+
+
+def test_the_engine_does_not_rely_on_incremental_syncs(tmp_path: Path) -> None:
+    """The wheel of rocksdict accepts bytes_per_sync, but is built without sync_file_range."""
+    RocksEngine(str(tmp_path)).close()
+    assert "  bytes_per_sync=0\n" in max(tmp_path.glob("OPTIONS-*")).read_text()
