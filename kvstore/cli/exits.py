@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import IntEnum, unique
 
+from kvstore.codec.text import instead_of_pattern
 from kvstore.console.printing import (
     OutputLost,
     discard_output,
@@ -112,9 +113,7 @@ def report_missing_key(key: bytes) -> int:
     """Prints that `key` does not exist, and returns exit code 1."""
     hint = ""
     if key.endswith(b"*"):
-        hint = (
-            f"; * is no pattern, but kvstore scan --prefix {shortened(key.rstrip(b'*'))} lists keys"
-        )
+        hint = f"; * is no pattern, but kvstore scan{instead_of_pattern(key)} lists keys"
     print_message(f"there is no key {shortened(key)}{hint}")
     return ExitCode.NO
 

@@ -62,7 +62,19 @@ def to_shell_word(data: bytes) -> str:
 
 def prefix_option(prefix: bytes) -> str:
     """Returns the option that selects `prefix` in a shell, after a space; nothing for all keys."""
-    return f" --prefix {to_shell_word(prefix)}" if prefix else ""
+    separator = "=" if prefix.startswith(b"-") else " "  # it could be taken for another option
+    return f" --prefix{separator}{to_shell_word(prefix)}" if prefix else ""
+
+
+def path_argument(path: object) -> str:
+    """Returns a path or a URL as an argument for a shell, which no command takes for an option."""
+    text = str(path)
+    return to_shell_word(f"{'./' * text.startswith('-')}{text}".encode(errors="surrogateescape"))
+
+
+def instead_of_pattern(pattern: bytes) -> str:
+    """Returns the option that selects the keys of a `pattern` that ends in *, after a space."""
+    return prefix_option(pattern.rstrip(b"*")) or " --all"
 
 
 def to_cell(data: bytes) -> str:

@@ -13,7 +13,7 @@ from kvstore.console.printing import for_terminal, print_message, write_line, wr
 from kvstore.security.redaction import redacted
 
 _INDENT: Final = "  "
-_COMMAND: Final = r"`[^`]+`|kvstore [^`:;,]*$"
+_COMMAND: Final = r"`[^`]+`|kvstore (?:'[^']*'|[^`:;,]|[:,](?=\S))*+$"
 _UNBREAKABLE_SPACE: Final = "\0"
 _COLUMN_GAP: Final = 3
 
@@ -21,13 +21,14 @@ _COLUMN_GAP: Final = 3
 def wrapped(text: str) -> list[str]:
     """Wraps `text` at words, and indents all lines but the first.
 
-    A command that fits on a line stays on one, so that it can be copied.
+    A command stays on one line, so that it can be copied. Only one without options is wrapped if it
+    is too long: the first part of another could run alone, and select more keys or another cluster.
     """
     width = max(shutil.get_terminal_size().columns, 20)
 
     def keep_whole(command: re.Match[str]) -> str:
-        fits = len(_INDENT + command[0]) < width
-        return command[0].replace(" ", _UNBREAKABLE_SPACE) if fits else command[0]
+        stays = " --" in command[0] or len(_INDENT + command[0]) < width
+        return command[0].replace(" ", _UNBREAKABLE_SPACE) if stays else command[0]
 
     lines = textwrap.wrap(
         re.sub(_COMMAND, keep_whole, for_terminal(text).decode()),

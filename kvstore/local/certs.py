@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
@@ -77,6 +78,19 @@ def tls_of(state: LocalClusterState) -> Tls | None:
     if not is_secure(state):
         return Tls(ca)
     return Tls(ca, ca.parent / f"{ADMIN}.pem", ca.parent / f"{ADMIN}.key")
+
+
+def client_command(words: str, state: LocalClusterState) -> str:
+    """Returns `kvstore WORDS` with the options that reach the cluster, for a message."""
+    options = ["--endpoints", ",".join(node.address for node in state.nodes.values())]
+    if tls := tls_of(state):
+        for name, file in {
+            "--tls-ca": tls.ca,
+            "--tls-cert": tls.cert,
+            "--tls-key": tls.key,
+        }.items():
+            options += [name, str(file)] if file else []
+    return f"kvstore {words} {shlex.join(options)}"
 
 
 def optional_tls_of(state: LocalClusterState) -> Tls | None:

@@ -29,19 +29,13 @@ def new_node(
 ) -> LocalNode:
     """Returns a new node named `node_id`, or by default the next in sequence: n4 after n3.
 
-    If the existing ports are consecutive and the next one is free, the node gets that port.
-    Otherwise it gets any free port. Raises ConfigurationError.
+    Raises ConfigurationError.
     """
     if len(state.nodes) >= NODES_MAX:
         raise ConfigurationError(f"a local cluster has at most {NODES_MAX} nodes")
     if node_id in state.nodes:
         raise ConfigurationError(f"node {node_id} already exists: choose another name, or none")
-    ports = sorted(_port(node) for node in state.nodes.values())
-    port = 1 + ports[-1]
-    # Continue a run of consecutive ports. A single randomly chosen port is not such a run.
-    is_next = port - ports[0] == len(ports) and (len(ports) > 1 or port < FREE_PORT_MIN)
-    if not is_next or port > PORT_MAX or not is_port_free(HOST, port):
-        (port,) = free_ports(HOST, 1)
+    port = _choose_port(state)
     name, own = node_id or _next_name(state.nodes), stringify_settings(settings)
     # A node's directory is deleted with the node, so it must hold nothing else.
     if name in (CERTS, *GATEWAY_FOLDERS) or (folder / name).exists():
@@ -56,8 +50,22 @@ def was_admitted(folder: Path, node: LocalNode) -> bool:
     return (folder / node.node_id / DATA_FOLDER / LOG_FOLDER).exists()
 
 
-def _port(node: LocalNode) -> int:
-    return int(node.address.rpartition(":")[2])
+def _choose_port(state: LocalClusterState) -> int:
+    """Returns the lowest free port of a removed node, which clients may still have among their
+    endpoints. Otherwise continues a run of consecutive ports, or returns any free port."""
+    used = {_port(node.address) for node in state.nodes.values()}
+    known = used.union(map(_port, state.removed.values()))
+    first, last = min(known), max(known)
+    # Nodes that have joined and left leave gaps in a run. Randomly chosen ports are no run.
+    is_run = last - first < NODES_MAX and (len(known) > 1 or last < FREE_PORT_MIN)
+    for port in range(first, min(last + 1, PORT_MAX) + 1) if is_run else sorted(known):
+        if port not in used and is_port_free(HOST, port):
+            return port
+    return free_ports(HOST, 1)[0]
+
+
+def _port(address: str) -> int:
+    return int(address.rpartition(":")[2])
 
 
 def _next_name(names: Iterable[str]) -> str:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.local.certs import is_secure, user_given_settings
+from kvstore.local.certs import client_command, is_secure, user_given_settings
 from kvstore.local.state import LocalClusterConfig, LocalClusterState, LocalNode, Place
 
 _EPHEMERAL: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
@@ -140,9 +140,10 @@ class LaunchPlan:
         for name, requested, stored in pairs:
             if requested not in (None, stored) and name in ("replicas", "value_bytes_max"):
                 flag = name.replace("_", "-")
+                command = client_command(f"configure --{flag} {requested}", state)
                 raise ConfigurationError(
                     f"the cluster in {folder} was created with {flag} {stored}, not {requested}:"
-                    f" leave that out, and use `kvstore configure --{flag} {requested}`"
+                    f" leave that out, and use `{command}`"
                 )
             if requested is not None and requested != stored:
                 raise ConfigurationError(

@@ -16,8 +16,9 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -102,6 +103,14 @@ def default_folder() -> Path:
     return base / "kvstore" / "local"
 
 
+def local_command(words: str, folder: Path) -> str:
+    """Returns the command `kvstore local WORDS` for the cluster in `folder`, for a message."""
+    with suppress(ConfigurationError):
+        if folder == default_folder():
+            return f"kvstore local {words}"
+    return f"kvstore local {words} --data-dir {shlex.quote(str(folder))}"
+
+
 def archive_of(folder: Path) -> Path:
     """Returns the directory of the continuous backup of the local cluster in `folder`."""
     return folder / BACKUP_FOLDER / "archive"
@@ -139,7 +148,7 @@ def read_state(folder: Path) -> LocalClusterState:
         )
     except FileNotFoundError:
         raise ConfigurationError(
-            f"there is no local cluster in {folder}: make one with `kvstore local up`."
+            f"there is no local cluster in {folder}: make one with `{local_command('up', folder)}`."
             f" {OTHER_COMMANDS}"
         ) from None
     except OSError as problem:

@@ -13,7 +13,7 @@ from kvstore.local.certs import optional_tls_of
 from kvstore.local.health import HealthProbe
 from kvstore.local.launch import read_log
 from kvstore.local.processes import ProcessState, describe_exit
-from kvstore.local.state import LocalClusterState, LocalNode
+from kvstore.local.state import DATA_FOLDER, LocalClusterState, LocalNode, local_command
 
 if TYPE_CHECKING:
     from kvstore.security.tls import Tls
@@ -22,6 +22,8 @@ _POLL_S: Final = 0.05
 _LOG_LINES_SHOWN: Final = 8
 _REASON: Final = re.compile(r"""\breason"?[=:] ?"((?:[^"\\]|\\.)*)\"""")
 """Matches the `reason` field in a node's log line, in text or JSON format."""
+_JOIN_ADVICE: Final = re.compile(r"[.:] [^.:]*--join.*")
+"""Matches the end of a reason, from the sentence that names --join."""
 _FIRST_RESPONSE_TIMEOUT_S: Final = 5.0
 """A node that cannot start because of its settings or data exits within this time."""
 
@@ -82,8 +84,9 @@ def _require_running(folder: Path, node: LocalNode) -> None:
         case ProcessState.DOWN:
             last = read_log(folder, node.node_id, _LOG_LINES_SHOWN).rstrip()
             how = "it never ran" if node.process is None else describe_exit(node.process)
+            reason = _with_local_advice(_exit_reason(last), folder, node.node_id)
             raise Unavailable(
-                f"{node.node_id} is down ({how}): {_exit_reason(last)}\nits log ends with:\n{last}"
+                f"{node.node_id} is down ({how}): {reason}\nits log ends with:\n{last}"
             )
         case ProcessState.PAUSED:
             raise Unavailable(f"{node.node_id} is paused: resume it first")
@@ -94,6 +97,21 @@ def _exit_reason(log: str) -> str:
     last = log.rpartition("\n")[2]
     found = _REASON.search(last)
     return found[1] if found else last.removeprefix("kvstore: ") or "its log is empty"
+
+
+def _with_local_advice(reason: str, folder: Path, name: str) -> str:
+    """Replaces a node's advice to use --join, which only `kvstore serve` takes."""
+    finding = _JOIN_ADVICE.sub("", reason)
+    if finding == reason:
+        return reason
+    rejoin, remove, add = (
+        local_command(words, folder)
+        for words in (f"start {name} --rejoin", f"remove {name}", "add")
+    )
+    return (
+        f"{finding}. If the cluster still lists {name}, move {folder / name / DATA_FOLDER} away,"
+        f" and run `{rejoin}`. Otherwise `{remove}` deletes its data, and `{add}` adds a new node"
+    )
 
 
 def wait_caught_up(

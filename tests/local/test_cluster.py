@@ -305,7 +305,7 @@ def test_up_leaves_outdated_nodes_running_for_their_recovery(
     cluster.down()
     for node in ("n1", "n2"):
         (folder / node / "data/log/outdated").write_text("node n3 has seen newer data")
-    with pytest.raises(Unavailable, match="keep running for `kvstore recover --rolled-back`"):
+    with pytest.raises(Unavailable, match="keep running for `kvstore recover --rolled-back --end"):
         LocalCluster(data_dir=folder, ready_timeout_s=0.1).up()
     flags = ("--endpoints", cluster.endpoints, "--timeout", "60")
     assert command("recover", "--rolled-back", "--yes", *flags).code == 0

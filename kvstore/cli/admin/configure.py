@@ -8,6 +8,7 @@ from argparse import Namespace
 from kvstore.cli.ignored_options import report_ignored
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, bounded, integer
+from kvstore.cli.suggestions import connection_options
 from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.errors import ConfigurationError
 from kvstore.parsing.values import parse_size
@@ -58,7 +59,8 @@ def _configure(options: Options, args: Namespace) -> None:
             for name, value in record.items():
                 write_line(f"{name.replace('_', '-')} {value}")
     if replicas is not None:
-        print_message("`kvstore rebalance status` shows when all partitions have these replicas")
+        command = f"kvstore rebalance status{connection_options(args)}"
+        print_message(f"`{command}` shows when all partitions have these replicas")
 
 
 def _confirm_lowering(before: int, replicas: int) -> None:

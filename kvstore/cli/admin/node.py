@@ -11,6 +11,7 @@ from kvstore.cli.ignored_options import report_ignored
 from kvstore.cli.options import Options, Output, partition_name
 from kvstore.cli.parser import Parser
 from kvstore.cli.progress import status_updates
+from kvstore.cli.suggestions import connection_options
 from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.errors import ConfigurationError
 
@@ -113,8 +114,9 @@ def _drain(options: Options, args: Namespace) -> None:
             await _wait_until_drained(client, name)
         return await client.status()
 
+    cluster = connection_options(args)
     status = _run_interruptible(
-        options, drain, f"the drain continues; kvstore node undrain {name} cancels it"
+        options, drain, f"the drain continues; kvstore node undrain {name}{cluster} cancels it"
     )
     placement = node_shape(status, name)
     left, is_empty = (
@@ -127,7 +129,8 @@ def _drain(options: Options, args: Namespace) -> None:
         message = f"{name} holds nothing; it can be stopped"
     else:
         message = (
-            f"{left} partitions of {name} move to other nodes; kvstore nodes shows the progress"
+            f"{left} partitions of {name} move to other nodes; kvstore nodes{cluster} shows the"
+            " progress"
         )
     _report(options, message, node=name, partitions=left, empty=is_empty, dry_run=is_dry_run)
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
+from kvstore.cli.suggestions import for_this_cluster
 from kvstore.client.admin.health import (
     Severity,
     describe_faulty_links,
@@ -22,15 +24,14 @@ _SIZE_UNITS: Final = ((1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 <
 _TIME_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
-def print_summary(status: ClusterStatus, notes: Iterable[str]) -> None:
+def print_summary(status: ClusterStatus, notes: Iterable[str], args: Namespace) -> None:
     """Prints a summary of the cluster's health, a table of its nodes, and `notes`."""
     verdict = summarize_health(status)
     for line in (verdict.sentence, *verdict.more):
-        write_wrapped(line)
+        write_wrapped(for_this_cluster(line, args))
     write_wide_table(_COLUMNS, (_cells(status, node) for node in status.nodes))
-    for line in notes:
-        write_wrapped(line)
-    write_wrapped("For all figures and partitions: kvstore status --output table")
+    for line in (*notes, "For all figures and partitions: kvstore status --output table"):
+        write_wrapped(for_this_cluster(line, args))
 
 
 def problems(status: ClusterStatus) -> Iterator[str]:

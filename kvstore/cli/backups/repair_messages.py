@@ -10,7 +10,8 @@ from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvstore.cli.backups.restore_source import Source, connection_options
+from kvstore.cli.backups.restore_source import Source
+from kvstore.cli.suggestions import connection_options
 from kvstore.console.printing import counted, shortened
 from kvstore.datatools.archive.names import format_time
 from kvstore.datatools.archive.repair.keys import RepairCounts

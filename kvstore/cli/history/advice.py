@@ -10,14 +10,14 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.backups.restore_source import connection_options
-from kvstore.codec.text import prefix_option, to_shell_word
+from kvstore.cli.suggestions import connection_options
+from kvstore.codec.text import path_argument, prefix_option, to_shell_word
 from kvstore.datatools.archive.names import format_time
 from kvstore.datatools.archive.timeline import Gap
 from kvstore.datatools.history.changes import Kind, count_changes
 from kvstore.datatools.history.past import Past
 from kvstore.datatools.history.selection import Selection
-from kvstore.local.state import archive_of, default_folder
+from kvstore.local.state import archive_of, local_command
 
 _LATEST_CHANGES_MAX: Final = 5
 _LATEST_MS: Final = 3_600_000
@@ -30,8 +30,7 @@ def stopped_backup(past: Past) -> str:
     if archive_of(folder) != archive:
         how = "(with Compose: docker compose up -d backup)"
     else:
-        where = f" --data-dir {shlex.quote(str(folder))}" * (folder != default_folder())
-        how = f"(kvstore local up --backup{where})"
+        how = f"({local_command('up --backup', folder)})"
     return (
         f"the backup has stopped or is behind, and has no changes after {format_time(past.end_ms)}."
         f" Start it again {how}"
@@ -40,7 +39,7 @@ def stopped_backup(past: Past) -> str:
 
 def restore_command(args: Namespace, past: Past, at_ms: int, prefix: bytes) -> str:
     """Returns the command that puts `prefix` back to its state at `at_ms`."""
-    source = shlex.join([past.timeline.store.root, "--at", format_time(at_ms)])
+    source = f"{path_argument(past.timeline.store.root)} --at '{format_time(at_ms)}'"
     return f"kvstore restore --replace {source}{prefix_option(prefix)}{connection_options(args)}"
 
 

@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.keys.ranges import add_range_options, range_of, write_nonblocking
 from kvstore.cli.keys.reads import record_to_json
-from kvstore.cli.options import Options, Output
+from kvstore.cli.options import Options, Output, given_options
 from kvstore.cli.parser import Parser, argument_bytes, integer
-from kvstore.codec.text import to_json
-from kvstore.console.printing import OutputLost, json_line, print_message, shortened, write_table
+from kvstore.cli.suggestions import connection_options
+from kvstore.codec.text import instead_of_pattern, to_json
+from kvstore.console.printing import OutputLost, json_line, print_message, write_table
 from kvstore.errors import ConfigurationError, HistoryGone
 
 if TYPE_CHECKING:
@@ -77,10 +78,8 @@ def _watch(options: Options, args: Namespace) -> int:
             " one of them"
         )
     if (selected := args.prefix or args.key or b"").endswith(b"*"):
-        plain, name = shortened(selected.rstrip(b"*")), "--prefix" if args.prefix else "KEY"
-        print_message(
-            f"{name} takes no pattern; if * is not part of the keys, use --prefix {plain}"
-        )
+        plain, name = instead_of_pattern(selected), "--prefix" if args.prefix else "KEY"
+        print_message(f"{name} takes no pattern; if * is not part of the keys, use{plain}")
 
     async def work(client: AsyncClient) -> None:
         if options.connection is None:
@@ -122,7 +121,8 @@ async def _print_changes(changes: AsyncWatch, output: Output | None, args: Names
     finally:
         if sys.stderr.isatty():
             sys.stderr.write("\r")  # overwrite the echoed ^C
-        print_message(f"to resume: {shlex.join(_resume_command(args, printed))}")
+        cluster = connection_options(args)
+        print_message(f"to resume: {shlex.join(_resume_command(args, printed))}{cluster}")
 
 
 def _resume_command(args: Namespace, cursor: str) -> Iterator[str]:
@@ -131,6 +131,8 @@ def _resume_command(args: Namespace, cursor: str) -> Iterator[str]:
         yield "--previous"
     if args.keys_only:
         yield "--keys-only"
+    if output := given_options(args).output:
+        yield from ("--output", output)
 
 
 async def _print_batch(changes: Sequence[Change], output: Output | None, args: Namespace) -> None:

@@ -18,7 +18,7 @@ from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import HISTORY_KINDS, Command, OperationKind, decode_command
 from kvstore.codec.peer.scrub import is_mark
-from kvstore.codec.text import to_cell, to_json
+from kvstore.codec.text import path_argument, to_cell, to_json
 from kvstore.console.printing import print_message, write_json, write_line, write_table
 from kvstore.node.platform_check import check_node_platform
 
@@ -75,7 +75,7 @@ def _inspect(options: Options, args: Namespace) -> int:
             _print_report(options.output, node)
             return ExitCode.NO if node.is_damaged else ExitCode.DONE
         if node.is_damaged:
-            print_message(f"damage was found: see kvstore inspect {args.directory}")
+            print_message(f"damage was found: see kvstore inspect {path_argument(args.directory)}")
         found = node.groups.get(args.entries)
         if found is None or found.indexes[0] is None:
             print_message(

@@ -12,7 +12,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.local.cluster import LocalCluster
 from kvstore.local.continuous_backup import stop_backup
 from kvstore.local.gateways import GATEWAYS, REDIS
-from kvstore.local.state import BACKUP_FOLDER, default_folder, locked
+from kvstore.local.state import BACKUP_FOLDER, default_folder, local_command, locked
 
 _SIGNALS: Final = {"stop": signal.SIGTERM, "kill": signal.SIGKILL}
 
@@ -57,6 +57,5 @@ class Service:
         return log
 
     def _never_started_error(self) -> ConfigurationError:
-        return ConfigurationError(
-            f"{self._name} has never run in this cluster: add --{self._name} to kvstore local up"
-        )
+        command = local_command(f"up --{self._name}", self._folder)
+        return ConfigurationError(f"{self._name} has never run in this cluster: run {command}")

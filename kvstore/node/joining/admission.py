@@ -13,6 +13,7 @@ from kvstore.client.transport.channel import GET_MAP, OpenChannel, try_call_node
 from kvstore.cluster.errors import LAST_COPY
 from kvstore.cluster.ids import NodeId
 from kvstore.cluster.starting import Decision, Disk, Step, decide_start
+from kvstore.codec.text import path_argument
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.node.datadir.data_directory import DataDirectory
@@ -150,7 +151,7 @@ async def _rejoin(
         reason = "its data are lost" if damage is None else damage.reason
         raise ConfigurationError(
             f"node {settings.node_id} cannot use the data in {settings.data_dir} ({reason}), and"
-            f" {refusal}. Look closer with `kvstore inspect {settings.data_dir}`"
+            f" {refusal}. Look closer with `kvstore inspect {path_argument(settings.data_dir)}`"
         ) from None
     _begin_incarnation(directory, admission)
     log = _log.bind(cluster=admission.cluster_id, replica=admission.replica)

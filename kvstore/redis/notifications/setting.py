@@ -10,6 +10,7 @@ only rarely, in a *probe*, because it appears in the audit log as the user's.
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
@@ -193,7 +194,7 @@ class NotificationSetting:
             if key in self._refused or layout.private_channel(database, EVENTS) in self._refused
         }
         for database in sorted(silent & written):
-            prefix = layout.key(database, b"").decode(errors="backslashreplace")
+            prefix = shlex.quote(layout.key(database, b"").decode(errors="backslashreplace"))
             advice = f"if they are wanted, add --read {prefix} --write {prefix} to the user's role"
             _log.warning("a user's commands cause no notifications", advice=advice)
             self._warned.add(database)

@@ -1,0 +1,40 @@
+"""Completes the commands that messages suggest, so that they work as printed.
+
+A suggested command needs the typed options that select a cluster and log in. Without them, it would
+go to the default cluster. Variables and the config file apply to it anyway.
+"""
+
+from __future__ import annotations
+
+import re
+from argparse import Namespace
+from typing import Final
+
+from kvstore.cli.ignored_options import CONNECTION_OPTIONS
+from kvstore.cli.options import given_options
+from kvstore.cli.parser import shell_word
+
+_SHELL_WORD: Final = r"""(?:'[^']*'|"'"|[\w@%+=:,./$-])+"""
+_SUGGESTION: Final = re.compile(
+    r"kvstore (?:status|nodes|hot|promote|recover|leaders spread|rebalance status"
+    r"|(?:user|role) list|explain KEY|user token (?:USER|\S+(?= --revoke))"
+    r"|node (?:drain|undrain|remove) \w[\w.-]*(?<!\.))\b"
+    rf"(?: --(?:force|wait|dead|rolled-back|output table|prefix[ =]{_SHELL_WORD}(?<![.,:])))*+"
+    r"(?!` (?:is|has) | is )"
+)
+"""Matches the commands that the sentences of nodes and of the client suggest, unless such a command
+is the subject of a statement."""
+
+
+def connection_options(args: Namespace, *, with_login: bool = True) -> str:
+    """Returns the typed options that select a cluster and log in, each after a space."""
+    given = given_options(args)
+    names = CONNECTION_OPTIONS if with_login else ("--endpoints", "--tls-ca")
+    values = {name: getattr(given, name[2:].replace("-", "_")) for name in names}
+    return "".join(f" {name} {shell_word(value)}" for name, value in values.items() if value)
+
+
+def for_this_cluster(text: str, args: Namespace) -> str:
+    """Adds `connection_options` to the commands that `text` suggests, unless it has them."""
+    options = connection_options(args)
+    return text if options in text else _SUGGESTION.sub(lambda found: found[0] + options, text)
