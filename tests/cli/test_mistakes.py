@@ -206,6 +206,6 @@ def test_keys_come_back_from_a_table(kvstore, tmp_path, suffix, template, rows):
     for key, value in rows.items():
         kvstore("put", key, value)
     file = str(tmp_path / f"rows.{suffix}")
-    assert kvstore("export", file, "--key", template).code == 0
+    assert kvstore("export", file, "--live", "--key", template).code == 0
     back = kvstore("import", file, "--key", template, "--dry-run").out
     assert [json.loads(line)["key"] for line in back.splitlines()] == list(rows)

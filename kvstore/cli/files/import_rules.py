@@ -6,21 +6,28 @@ from typing import Final
 
 IMPORT_RULES: Final = """\
 In the template of --key, double the braces that belong to the key itself, as in
-'user/{{{id}}}/name'. A dot selects a field within an object. In every format, the field ttl_ms
-counts from the moment of the import. Without --key and --value, the key and the value may each be
-{"base64": "…"}.
+'user/{{{id}}}/name'. A dot selects a field within an object. Without --key and --value, the key
+and the value may each be {"base64": "…"}. With --value, the other fields may hold anything.
+
+In every format, ttl_ms counts from the moment of the import. If the whole row is the value, or the
+name is not in lower case, the field may also be data, so the import asks for --ttls or --no-ttls.
+
+If --key gives one key to rows with different values, the import stops, unless you give --last-wins.
+It compares each row with the first 500,000 keys. If the field is named key, the last row wins.
 
 An import stores text as it is, and any other JSON value as JSON. No number is rounded, and only the
 spelling of a short number may change, as from 1.50 to 1.5. NaN becomes null, and Infinity the text
 infinity. Cells of CSV and TSV are text, so 007 stays as it is. Without --strip-spaces or
 --keep-spaces, the spaces around cells of CSV are removed if the header has such spaces, as in 'key,
-value', or a quoted cell has them within 100 lines of the first cell that does. Otherwise they are
-stored, except around later quoted cells. TSV keeps its spaces.
+value', or a quoted cell has them within 100 lines of the first cell that does. Otherwise the
+import asks for one of these options at the first such cell that it needs. TSV keeps its spaces.
 
 Without options, the command infers the format from the name and content of FILE, detects UTF-16 and
-UTF-32, and detects a comma, a semicolon, a tab or | as the delimiter. It skips blank lines and
-repeated headers. With --no-header, the columns are key and value unless you give --key. If quotes
-would join lines of TSV that look like rows, the import stops and asks for --quotes or --no-quotes.
+UTF-32, and detects a comma, a semicolon, a tab or | as the delimiter. It skips blank lines,
+repeated headers, the rule under a header, a count such as (2 rows), and PowerShell's #TYPE line.
+With --no-header, the columns are key and value unless you give --key. The import asks for
+--delimiter if several characters fit, and for --quotes or --no-quotes if quotes would join lines of
+TSV that look like rows. It asks for --spreadsheet or --no-spreadsheet at a cell such as '=1+1.
 
 A file may have any size. One row of JSON may have 100 Mi characters and 2,000,000 items, and one
 row of CSV or TSV 34 Mi characters and 65,536 cells. Decompressing xz may take 256 MiB of memory.
@@ -32,18 +39,19 @@ registry of Redis collections is written last, so an import that fails lacks it.
 JSON: {"records", "seconds", "records_per_second"}.
 
 Parquet needs the extra parquet. Dates, times, UUIDs and infinity are stored as text, lists, structs
-and maps as JSON, and NaN as null. Convert columns of DuckDB's INTERVAL and VARIANT and of pandas'
-Period to text, because the import refuses them. The index of pandas becomes a field, unless it is
-one column of integers without a name. Spark's timestamps lose their nanoseconds outside the years
-1677 to 2262. Parquet from a pipe is first copied to TMPDIR.
+and maps as JSON, and NaN and missing values as null. Convert columns of DuckDB's INTERVAL and
+VARIANT and of pandas' Period to text, if the import needs them. The index of pandas becomes a
+field, unless it is one column of integers without a name. Spark's timestamps lose their nanoseconds
+outside the years 1677 to 2262. Parquet from a pipe is first copied to TMPDIR.
 
 In a directory of Parquet files, a partition such as year=2024/ becomes a number or a boolean if all
-its values are, and otherwise text. The import warns of guessed types, of folders without =, and of
-skipped data such as _temporary/.
+its values are, and otherwise text. The import names guessed types, folders without =, and the
+hidden files that it skips. It refuses a table with unfinished rows in _temporary/.
 
-Dumps of etcd and Consul need --format, because their base64 is otherwise not decoded. The import
-refuses a dump whose fields do not match that format. Revisions, Consul's flags and etcd's leases
-are not imported, so leased keys do not expire. The import warns of flags and leases.
+Dumps of etcd and Consul need --format, which decodes their base64. The import refuses a dump
+without that option, and a file whose fields do not match it. Revisions and Consul's flags are not
+imported. A dump lacks the TTLs of etcd's leases, so leased keys need --no-ttls, and then do not
+expire. Keys of several Consul namespaces need --key '{namespace}/{key}'.
 
 An import from Redis needs the extra redis. It copies all databases and types with their TTLs,
 including HyperLogLogs, geo sets, and the last id, groups, consumers and pending entries of a
@@ -58,9 +66,10 @@ Redis URLs:
   rediss://HOST                   TLS
   rediss://HOST?ssl_ca_certs=FILE&ssl_certfile=FILE&ssl_keyfile=FILE
 
-The Redis user needs +@read +eval +info +select on all keys. EVAL must be enabled, but MEMORY and
-CONFIG need not be. In kvstore, your role must read and write redis/, or for database 3 alone
-redis/3/ and redis/imports/3/.
+The Redis user needs +@read +eval_ro +info +select on all keys, but not MEMORY and CONFIG. +eval
+may replace +eval_ro, as it must before Redis 7, but then the import waits during CLIENT PAUSE
+WRITE. In kvstore, your role must read and write redis/, or for database 3 alone redis/3/ and
+redis/imports/3/.
 
 Every run reads all keys of Redis, about 1 MiB at a time, so the same command resumes an interrupted
 import. A collection that differs is copied whole, and appears whole or not at all, so gateways and

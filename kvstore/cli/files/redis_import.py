@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sqlite3
 import time
 from contextlib import aclosing
@@ -28,7 +29,7 @@ from kvstore.datatools.from_redis.journal import Journal
 from kvstore.datatools.from_redis.source import RedisSource
 from kvstore.datatools.from_redis.tally import Tally
 from kvstore.datatools.from_redis.target import GatewayTarget
-from kvstore.errors import ConfigurationError, OutcomeUnknown, PermissionDenied, Unauthenticated
+from kvstore.errors import ConfigurationError, OutcomeUnknown
 from kvstore.redis.core.layout import DATABASES
 
 _STEPS_PER_KEY: Final = 1000
@@ -51,16 +52,14 @@ def import_redis(options: Options, address: RedisAddress, prefix: bytes, mode: M
             f"the import is incomplete, because standard output could not be written: {lost}"
         ) from lost
     except sqlite3.OperationalError as problem:
-        raise ConfigurationError(
+        error = ConfigurationError(
             f"a large collection could not be sorted: {problem}; set TMPDIR to a place with room"
-        ) from problem
-    except (KVStoreError, KeyboardInterrupt, SystemExit) as problem:
-        if tally.copied:
-            print_message(
-                f"{counted(tally.copied, 'keys')} had been copied; the same command resumes"
-            )
-            if isinstance(problem, PermissionDenied | Unauthenticated):
-                raise after_earlier_steps(problem, "the import is incomplete") from problem
+        )
+        raise _after_writes(error, tally) from problem
+    except KVStoreError as problem:
+        raise _after_writes(problem, tally) from None
+    except (KeyboardInterrupt, SystemExit):
+        _report_copied(tally)
         raise
     counts = {"equal": tally.unchanged, "different": tally.listed}
     if not verify:
@@ -76,6 +75,19 @@ def import_redis(options: Options, address: RedisAddress, prefix: bytes, mode: M
         with reporting_applied_write(is_success=is_complete):
             options.show(result, line)
     return ExitCode.DONE if is_complete else ExitCode.NO
+
+
+def _report_copied(tally: Tally) -> None:
+    if tally.copied:
+        print_message(f"{counted(tally.copied, 'keys')} had been copied; the same command resumes")
+
+
+def _after_writes(problem: KVStoreError, tally: Tally) -> KVStoreError:
+    """Returns the error that ends the import, whose exit code says whether keys have changed."""
+    _report_copied(tally)
+    if tally.copied or tally.deleted:
+        return after_earlier_steps(problem, "the import is incomplete")
+    return problem
 
 
 class _Job:
@@ -148,7 +160,8 @@ class _Job:
             found = "has keyspace notifications on" if flags else "did not show its configuration"
             print_message(
                 f"Redis {found}, and an import does not copy notify-keyspace-events; if programs"
-                f" need it, send a gateway CONFIG SET notify-keyspace-events {flags or 'FLAGS'}"
+                " need it, send a gateway CONFIG SET notify-keyspace-events"
+                f" {shlex.quote(flags or 'FLAGS')}"
             )
 
     def _show_key(self, database: int, name: bytes, problem: str) -> None:

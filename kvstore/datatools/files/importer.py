@@ -9,10 +9,17 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.outcomes import gather_all
+from kvstore.codec.limits import Limits
 from kvstore.console.printing import print_message, shortened
 from kvstore.datatools.bulk.rows import Row, is_state_key
 from kvstore.datatools.bulk.writer import in_steps, sweeper_keys_last
-from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, OutcomeUnknown
+from kvstore.errors import (
+    BatchFailed,
+    ConfigurationError,
+    InvalidArgument,
+    KVStoreError,
+    OutcomeUnknown,
+)
 from kvstore.redis.write_order import Step
 
 if TYPE_CHECKING:
@@ -22,7 +29,8 @@ _READ_AHEAD_BYTES: Final = 8 << 20
 """Enough for a batch of large values to keep several leaders busy."""
 _ROW_OVERHEAD_BYTES: Final = _READ_AHEAD_BYTES // 4096
 """Limits the number of small rows in a batch."""
-_REMEMBERED_KEYS_MAX: Final = 100_000
+_REMEMBERED_KEYS_MAX: Final = 500_000
+"""These take about 55 MB."""
 
 
 def safe_to_import(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
@@ -40,24 +48,54 @@ def safe_to_import(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
             has_warned = True
 
 
-def reporting_repeated_keys(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
-    """Yields `rows`, and then warns if keys were repeated. Remembers only the first keys."""
-    hashes: set[int] = set()
-    count, repeats, example = 0, 0, b""
+def checking_repeated_keys(
+    rows: Iterator[Row[bytes]], origin: str, *, last_wins: bool
+) -> Iterator[Row[bytes]]:
+    """Yields `rows`, and remembers the first keys. If a row would replace the value of an earlier
+    one, raises ConfigurationError, or with `last_wins` says so at the end."""
+    values: dict[int, int] = {}
+    example = b""
     for row in rows:
-        count += 1
-        if hash(row.key) in hashes:
-            repeats, example = repeats + 1, example or row.key
-        elif len(hashes) < _REMEMBERED_KEYS_MAX:
-            hashes.add(hash(row.key))
+        key, value = hash(row.key), hash(row.value)
+        if values.get(key, value) != value:
+            example = row.key
+            if not last_wins:
+                raise ConfigurationError(
+                    f"{origin} {row.line}: an earlier row has the key {shortened(row.key)} too;"
+                    " build the key from fields that tell the rows apart, or give --last-wins"
+                )
+        if len(values) < _REMEMBERED_KEYS_MAX:
+            values[key] = value
         yield row
-    if repeats:
-        keys = count - repeats
-        print_message(
-            f"the {count} rows have {'only' if keys == len(hashes) else 'at most'} {keys}"
-            f" key{'s' * (keys != 1)}: if a key is repeated, such as {shortened(example)}, the last"
-            " row wins"
-        )
+    if example:
+        print_message(f"keys such as {shortened(example)} are repeated, and their last row wins")
+
+
+class LargestRows:
+    """Finds the longest key and the largest value of a file, to check them before any write."""
+
+    def __init__(self, origin: str) -> None:
+        self._origin = origin
+        self._of_key = self._of_value = Row(b"?", b"")
+
+    def add(self, row: Row[bytes]) -> None:
+        """Takes account of `row`."""
+        if len(row.key) > len(self._of_key.key):
+            self._of_key = row
+        if len(row.value) > len(self._of_value.value):
+            self._of_value = row
+
+    async def check(self, client: AsyncClient) -> None:
+        """Raises InvalidArgument if the cluster would refuse a row for its size."""
+        settings = (await client.cluster_map()).settings
+        limits = Limits(settings.value_bytes_max, settings.key_bytes_max)
+        for row in (self._of_key, self._of_value):
+            try:
+                limits.check_key(row.key)
+                limits.check_value(row.value)
+            except InvalidArgument as problem:
+                location = f"{self._origin} {row.line}, key {shortened(row.key)}"
+                raise InvalidArgument(f"{location}: {problem}") from problem
 
 
 class Importer:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -21,6 +22,10 @@ from kvstore.errors import ConfigurationError
 PARQUET_SIGNATURE: Final = b"PAR1"
 _NULL: Final = "__HIVE_DEFAULT_PARTITION__"
 _TABLE_LOGS: Final = {"_delta_log": "Delta Lake", ".hoodie": "Hudi"}
+_NOTES: Final = re.compile(
+    r"(readme|licen[cs]e|manifest)(\.\w+)?|.*(\.md|\.crc|_\$folder\$)", re.IGNORECASE
+)
+"""The names of files that accompany a table, and hold no rows."""
 
 
 class InputDirectory:
@@ -70,17 +75,22 @@ def _files(directory: Path, skipped: list[Path]) -> Iterator[Path]:
                 f"{directory} is a table of {_TABLE_LOGS[path.name]}, whose files keep deleted"
                 " rows; save it as plain Parquet first"
             )
+        if path.name == "_temporary" and any(each.is_file() for each in path.rglob("*")):
+            raise ConfigurationError(
+                f"{path} holds unfinished rows: wait until the table's writer has finished, or"
+                " delete that folder to import the other rows"
+            )
         if path.name.startswith(".") or (path.name.startswith("_") and "=" not in path.name):
             skipped += [
                 each
                 for each in (path, *sorted(path.rglob("*")))
-                if (path.name == "_temporary" or each.suffix == ".parquet") and each.is_file()
+                if each.suffix == ".parquet" and each.is_file()
             ]
         elif path.is_dir():
             yield from _files(path, skipped)
         elif _is_parquet(path):
             yield path
-        else:
+        elif not _NOTES.fullmatch(path.name):
             raise ConfigurationError(
                 f"{path} is not Parquet, and a directory must hold only that; import the files one"
                 " by one"
@@ -98,8 +108,8 @@ def _omissions(directory: Path, files: list[Path], skipped: list[Path]) -> Itera
     if skipped:
         more = f" and {len(skipped) - 1} more" if len(skipped) > 1 else ""
         yield (
-            f"skipped {skipped[0].relative_to(directory)}{more}, so rows may be missing; check that"
-            " the writer has finished, and rename data whose name begins with _ or a dot"
+            f"skipped {skipped[0].relative_to(directory)}{more}, as all readers of tables do; to"
+            " import a file whose name begins with _ or a dot, rename it"
         )
 
 

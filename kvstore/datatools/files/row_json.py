@@ -107,9 +107,9 @@ def _dump_with_exact_numbers(value: object) -> str:
 
 
 def json_rows(chunks: Iterator[str]) -> Iterator[NumberedRow]:
-    """Yields the JSON values in `chunks`. If the first value is an array, yields its items."""
+    """Yields the JSON values in `chunks`. If the first values are arrays, yields their items."""
     stream = JsonStream(chunks)
-    if stream.peek() == "[":
+    while stream.peek() == "[":
         yield from stream.items()
     while stream.peek():
         if not stream.skip(","):

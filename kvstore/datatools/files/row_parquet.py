@@ -90,13 +90,17 @@ def parquet_rows(
             more = dict(zip(mapper.field_names(list(partition)), partition.values(), strict=True))
             more = {name: cell for name, cell in more.items() if name not in names}
             _warn_of_guesses(guessed_types, names, mapper, warn)
-            rows = _rows(table, columns, mapper, warn)
+            # The cells of other columns stay unread, and only their names appear in messages.
+            unused = dict.fromkeys(name for name in columns if not mapper.uses(name))
+            columns = {name: at for name, at in columns.items() if name not in unused}
+            names = mapper.field_names([*columns, *ranges])
+            rows = _rows(table, columns)
             if any(leaf.physical_type == "INT96" for leaf in table.schema):
                 wide = _open(source, coerce_int96_timestamp_unit="us")
-                rows = map(_unwrapped, rows, _rows(wide, columns, mapper, warn))
+                rows = map(_unwrapped, rows, _rows(wide, columns))
             for number, cells in enumerate(rows, 1):
                 index = [each[number - 1] for each in ranges.values()]
-                yield number, dict(zip(names, (*cells, *index), strict=True)) | more
+                yield number, dict(zip(names, (*cells, *index), strict=True)) | more | unused
         except (pa.ArrowException, OSError, *DECOMPRESSION_ERRORS) as problem:
             if getattr(problem, "errno", None):  # from the system, not about the file's contents
                 raise
@@ -109,34 +113,19 @@ def _warn_of_guesses(
     guesses = ", ".join(
         f"column {abbreviated(name)} as {kind}"
         for name, kind in zip(mapper.field_names(list(types)), types.values(), strict=True)
-        if name not in in_file and _is_used(name, mapper)
+        if name not in in_file and mapper.uses(name)
     )
     if guesses:
         warn(f"the types of partitions are guessed from folder names: {guesses}")
 
 
-def _rows(
-    table: Any, columns: dict[str, int], mapper: RowMapper, warn: Callable[[str], None]
-) -> Iterator[Sequence[object]]:
-    """Yields the cells of `columns` in each row, and warns of values that become null."""
+def _rows(table: Any, columns: dict[str, int]) -> Iterator[Sequence[object]]:
+    """Yields the cells of `columns` in each row."""
     first = 1
     for whole in table.iter_batches(_READ_ROWS, use_threads=False):
         batch = whole.select(list(columns.values()))
-        for name, column in zip(columns, batch.columns, strict=True):
-            if name == mapper.value_field and column.null_count:
-                warn(f"some values of column {name} are null, and are stored as the text null")
-            if _is_used(name, mapper) and _has_nan(column):
-                warn(f"column {abbreviated(name)} has NaN, which is stored as null")
-        yield from _json_rows(batch, first)
-        first += len(batch)
-
-
-def _has_nan(column: Any) -> bool:
-    if pa.types.is_floating(column.type):
-        return any(math.isnan(each or 0) for each in column.to_pylist())
-    if pa.types.is_struct(column.type):
-        return any(map(_has_nan, column.flatten()))
-    return pa.types.is_nested(column.type) and _has_nan(column.values)
+        yield from _json_rows(batch, first) if columns else [()] * len(whole)
+        first += len(whole)
 
 
 def _unwrapped(exact: Any, wide: Any) -> Any:
@@ -167,7 +156,7 @@ def _pandas_index(
             return {}, None
     elif is_wanted and len(numbers) == table.metadata.num_rows:
         return {name: numbers}, None
-    elif is_wanted:  # pandas has split the table into partitions
+    elif is_wanted and mapper.uses(name):  # pandas has split the table into partitions
         warn(f"the index {abbreviated(name)} is not in the file; save it with index=True")
     has_gaps = numbers is None or (numbers.start, numbers.step) != (0, 1)
     if has_gaps and not is_wanted and (mapper.is_native or mapper.value_field is None):
@@ -181,18 +170,16 @@ def _is_named(column: str, mapper: RowMapper) -> bool:
     return any(f"{each}.".casefold().startswith(f"{column}.".casefold()) for each in fields)
 
 
-def _is_used(column: str, mapper: RowMapper) -> bool:
-    return mapper.value_field is None or _is_named(column, mapper)
-
-
 def _choose_columns(table: Any, mapper: RowMapper, left_out: str | None) -> dict[str, int]:
-    """Returns the positions of the columns to read, by their field names. Raises LineError."""
+    """Returns the positions of the columns, by their field names. Raises LineError."""
     schema = table.schema_arrow
     names = mapper.field_names(schema.names)
-    if repeated := [name for name, times in Counter(names).items() if times > 1]:
+    if repeated := [
+        name for name, times in Counter(names).items() if times > 1 and mapper.uses(name)
+    ]:
         raise LineError(1, f"several columns have the name {abbreviated(repeated[0])!r}")
     for at, name in enumerate(names):
-        if _is_used(name, mapper) and (kind := _opaque_type(table, schema[at])):
+        if mapper.uses(name) and (kind := _opaque_type(table, schema[at])):
             raise LineError(
                 1,
                 f"column {abbreviated(name)} has the type {kind}, which cannot be read: convert it"
@@ -355,6 +342,11 @@ class ParquetWriter:
             for rows in self._row_groups(max(1, _GROUP_CELLS // len(schema))):
                 columns = [_column(rows, field) for field in schema]
                 writer.write_batch(pa.record_batch(columns, schema=schema))
+
+    @property
+    def import_options(self) -> list[str]:
+        """The options that an import of the finished file needs beyond those of the export."""
+        return self._mapper.import_options
 
     def _row_groups(self, rows_max: int) -> Iterator[list[dict[str, object]]]:
         self._spool.seek(0)

@@ -224,17 +224,16 @@ def test_the_last_line_wins_when_an_import_repeats_a_key(
     )
 
 
-def test_an_invalid_line_aborts_an_import_after_the_earlier_rows_are_written(
+def test_an_invalid_line_aborts_an_import_before_any_row_is_written(
     at_cluster: Command, tmp_path: Path
 ) -> None:
     source = tmp_path / "wrong.jsonl"
     source.write_text('{"key": "wrong/1", "value": "1"}\n{"key": "wrong/2"}\n')
     finished = at_cluster("import", str(source))
     assert finished.code == 2
-    done, wrong = finished.err.splitlines()
-    assert done == "kvstore: 1 record had been put when the import ended"
+    (wrong,) = finished.err.splitlines()
     assert wrong.startswith(f"kvstore: {source}, line 2: the row has key, not key and value")
-    assert at_cluster("get", "wrong/1").out == b"1"
+    assert at_cluster("get", "wrong/1").code == 1
 
 
 def test_an_oversized_value_aborts_an_import_and_its_key_is_reported(

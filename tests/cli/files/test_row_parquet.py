@@ -111,6 +111,7 @@ def test_files_of_duckdb_and_polars_are_read_with_any_compression(path, codec):
         ("'infinity'::TIMESTAMP", "infinity"),
         ("'infinity'::TIMESTAMPTZ", "infinity"),
         ("'-infinity'::DATE", "-infinity"),
+        ("NULL::TEXT", "null"),
         ("true", "true"),
         ("DATE '2026-12-26'", "2026-12-26"),
         ("TIMESTAMP_NS '2026-12-26 14:02:59.123456789'", "2026-12-26 14:02:59.123456789"),
@@ -137,14 +138,13 @@ def test_a_whole_row_of_polars_becomes_a_json_object(path):
     }
     polars.DataFrame(columns).cast(types).write_parquet(path)
     value = b'{"id": 7, "kind": "a", "took": "1.5s", "pair": [1, 2]}'
-    assert read(path, key="id") == [(b"7", value, 5000)]
+    assert read(path, key="id", ttls=True) == [(b"7", value, 5000)]
 
 
-def test_a_null_value_gets_a_warning_and_a_null_key_names_its_row(path, capsys):
+def test_a_null_key_names_its_row(path):
     from_duckdb(path, "FROM (VALUES ('a', NULL), (NULL, 'x')) AS t(Key, Value)")
     with pytest.raises(ConfigurationError, match="row 2: key is empty"):
         read(path)
-    assert "stored as the text null" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,10 @@ def test_a_null_value_gets_a_warning_and_a_null_key_names_its_row(path, capsys):
     ],
     ids=["date", "timestamp", "text"],
 )
-def test_an_unreadable_cell_ends_the_import_at_its_row(path, cells):
+def test_an_unreadable_cell_ends_the_import_at_its_row_only_if_it_is_used(path, cells):
+    table = pyarrow.table([["a", "b"], cells, cells, [1, 2]], ["id", "x", "x", "n"])
+    pyarrow.parquet.write_table(table, path)
+    assert read(path, key="id", value="n") == [(b"a", b"1", 0), (b"b", b"2", 0)]
     pyarrow.parquet.write_table(pyarrow.table({"key": ["a", "b"], "value": cells}), path)
     with InputFile(path) as file:
         rows = read_rows(file)

@@ -87,9 +87,8 @@ def test_the_advice_for_a_consul_file_without_flags_leads_to_decoded_values(tmp_
 @pytest.mark.parametrize(
     ("name", "dump", "warning"),
     [
-        ("etcd", ETCD | {"kvs": [each | {"lease": 7} for each in KVS]}, "they will not expire"),
         ("etcd", ETCD | {"more": True}, "etcd has more keys"),
-        ("consul", [each | {"flags": 42} for each in CONSUL], "flags, which are not imported"),
+        ("consul", [each | {"flags": 42} for each in CONSUL], "some keys have flags"),
     ],
 )
 def test_what_an_import_omits_is_reported_once(
@@ -108,7 +107,7 @@ def test_a_dump_is_not_decoded_without_the_format_option_which_is_suggested(
     path.write_text(json.dumps(dump))
     assert f"--format {name}" in error_line(command("import", str(path), "--dry-run"))
     finished = command("import", str(path), "--dry-run", "--value", "value")
-    assert finished.err.count(f"--format {name}") == 1
+    assert (finished.code, finished.err.count(f"--format {name}")) == (2, 1)
     assert b"alpha" not in finished.out
 
 
@@ -265,8 +264,7 @@ def test_an_export_for_spreadsheets_has_no_formulas_and_loses_nothing(
     assert capsys.readouterr().err == ""
     values = [value for _key, value, _ttl in cells_of(path)[1:]]
     assert values[: len(FORMULAS) + 4] == [f"'{cell}" for cell in FORMULAS] + OTHERS[:4]
-    assert rows_of(path, FileLayout())[0].value == b"'=1+1"
-    assert capsys.readouterr().err.count("import it with --spreadsheet") == 1
+    assert "give --spreadsheet" in refusal(path, path.read_bytes())
 
 
 def test_column_names_are_escaped_for_spreadsheets_too(tmp_path: Path) -> None:
@@ -280,11 +278,11 @@ def test_column_names_are_escaped_for_spreadsheets_too(tmp_path: Path) -> None:
 def test_a_plain_export_keeps_formulas_and_warns(kvstore: Command, tmp_path: Path) -> None:
     path = tmp_path / "a.csv"
     kvstore("put", "balance", "-5")
-    assert "formula" not in kvstore("export", str(path)).err
+    assert "formula" not in kvstore("export", "--live", str(path)).err
     kvstore("put", "note", "=1+1")
-    assert "1 of the cells as formulas; --spreadsheet" in kvstore("export", str(path)).err
+    assert "1 of the cells as formulas; --spreadsheet" in kvstore("export", "--live", str(path)).err
     assert cells_of(path)[2] == ["note", "=1+1", ""]
-    finished = kvstore("export", str(path), "--spreadsheet")
+    finished = kvstore("export", "--live", str(path), "--spreadsheet")
     assert "formula" not in finished.err
     assert cells_of(path)[2] == ["note", "'=1+1", ""]
     refused = kvstore("export", str(tmp_path / "a.json"), "--spreadsheet")
@@ -336,12 +334,9 @@ def test_a_line_of_white_space_is_skipped_unless_it_is_quoted(
 
 
 @pytest.mark.parametrize("header", ["key,value", "\ufeffKey, Value", '\ufeff"key","value"'])
-def test_the_header_of_a_second_file_is_skipped_with_a_warning(
-    tmp_path: Path, header: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_header_of_a_second_file_is_skipped(tmp_path: Path, header: str) -> None:
     text = f"key,value\na,1\n{header}\nkey,2\n"
     assert pairs(tmp_path / "a.csv", text, FileLayout()) == [(b"a", b"1"), (b"key", b"2")]
-    assert "repeat the header" in capsys.readouterr().err
 
 
 def test_a_second_header_in_another_order_is_refused(tmp_path: Path) -> None:

@@ -9,18 +9,17 @@ from itertools import islice, permutations
 
 import pytest
 
-from kvstore.datatools.files import importer
 from kvstore.datatools.files.row_layout import FileLayout
 from kvstore.errors import ConfigurationError
 from tests.cli.files.test_row_layouts import read, refusal, rows_of
+
+AS_WRITTEN = {"strips_spaces": False, "spreadsheet": False}
 
 
 @pytest.mark.parametrize("header", [True, False])
 @pytest.mark.parametrize("delimiter", [None, ";", "|", " "])
 @pytest.mark.parametrize("dialect", ["excel", "excel-tab", "unix"])
-def test_an_import_reads_the_cells_that_python_has_written(
-    tmp_path, capsys, dialect, delimiter, header
-):
+def test_an_import_reads_the_cells_that_python_has_written(tmp_path, dialect, delimiter, header):
     draw, path = random.Random(f"{dialect}{delimiter}{header}"), tmp_path / "a.csv"
     delimiter = delimiter or csv.get_dialect(dialect).delimiter
 
@@ -30,11 +29,10 @@ def test_an_import_reads_the_cells_that_python_has_written(
     rows = [(" a", " b"), *((cell(1), cell(0)) for _ in range(200))]
     with path.open("w", newline="", encoding="utf-8") as file:
         csv.writer(file, dialect, delimiter=delimiter).writerows([("key", "value")] * header + rows)
-    layout = FileLayout(header=header, delimiter=delimiter, quotes=True)
+    layout = FileLayout(header=header, delimiter=delimiter, quotes=True, **AS_WRITTEN)
     found = [(row.key.decode(), row.value.decode()) for row in rows_of(path, layout)]
-    if "rows of only white space are skipped" in capsys.readouterr().err:
-        rows = [row for row in rows if "".join(row).strip() or row in found]
-    assert found == rows
+    # Without quotes, a row of white space is a blank line.
+    assert found == [row for row in rows if "".join(row).strip() or row in found]
 
 
 def has_several_delimiters(text):
@@ -49,11 +47,26 @@ def looks_like_several_rows(row):
     return len(tabs) > 1 and len(set(tabs)) == 1
 
 
+def answer(question, rows, text, dialect):
+    """Returns the option that a refusal asks for, after checking that the file is ambiguous."""
+    cells = [cell for row in rows for cell in row]
+    if "double quotes join lines" in question:
+        assert any(map(looks_like_several_rows, rows)), rows
+        return {"quotes": True}
+    if "--keep-spaces" in question:
+        assert any(cell != cell.strip(" ") for cell in cells), rows
+        return {"strips_spaces": False}
+    if "--no-spreadsheet" in question:
+        assert any(cell.startswith("'") for cell in cells), rows
+        return {"spreadsheet": False}
+    assert "several characters may be the delimiter" in question, rows
+    assert has_several_delimiters(text) or "\t" in rows[0][0], rows
+    return {"delimiter": csv.get_dialect(dialect).delimiter}
+
+
 @pytest.mark.parametrize("header", [True, False])
 @pytest.mark.parametrize("dialect", ["excel", "excel-tab", "unix"])
-def test_a_plain_import_detects_the_dialect_or_names_the_ambiguity(
-    tmp_path, capsys, dialect, header
-):
+def test_a_plain_import_detects_the_dialect_or_names_the_ambiguity(tmp_path, dialect, header):
     draw, path, ambiguous = random.Random(f"{dialect}{header}"), tmp_path / "rows", 0
 
     def cell():
@@ -63,18 +76,16 @@ def test_a_plain_import_detects_the_dialect_or_names_the_ambiguity(
         keys = islice(filter(str.strip, iter(cell, None)), draw.randint(1, 12))
         rows, text = [(key, cell()) for key in keys], io.StringIO()
         csv.writer(text, dialect).writerows([("key", "value")] * header + rows)
-        try:
-            found = read(path, text.getvalue(), header=header)
-        except ConfigurationError as problem:
-            found = problem
-        if dialect == "excel-tab" and "double quotes join lines" in str(found):
-            assert any(map(looks_like_several_rows, rows)), rows
-            found = read(path, text.getvalue(), header=header, quotes=True)
-        warnings = capsys.readouterr().err
-        if found != dict(rows):
-            assert "several characters may be the delimiter" in f"{warnings}{found}", rows
-            assert has_several_delimiters(text.getvalue()), rows
-            ambiguous += 1
+        options, found = {"header": header}, None
+        while found is None:
+            try:
+                found = read(path, text.getvalue(), **options)
+            except ConfigurationError as problem:
+                before = dict(options)
+                options |= answer(str(problem), rows, text.getvalue(), dialect)
+                assert options != before, rows
+        assert found == dict(rows)
+        ambiguous += "delimiter" in options
     assert ambiguous <= 20
 
 
@@ -98,28 +109,18 @@ def test_ditto_marks_in_tsv_are_refused_whatever_the_earlier_cells_hold(tmp_path
 )
 def test_padding_is_ignored_if_the_header_or_a_quoted_cell_has_it(tmp_path, capsys, text):
     assert read(tmp_path / "a.csv", text) == {"a": "1", "b": "2"}
-    assert capsys.readouterr().err.count("spaces around cells are removed") == 1
+    assert capsys.readouterr().err == ""
 
 
-def test_stored_spaces_before_text_cause_a_warning(tmp_path, capsys):
-    path = tmp_path / "a.csv"
-    assert read(path, "key,value\na,    x\n a, \n") == {"a": "    x", " a": " "}
-    assert "spaces around cells are stored" in capsys.readouterr().err
-    assert read(path, "key,value\na, 1\nb, 2\n") == {"a": " 1", "b": " 2"}
-    assert capsys.readouterr().err.count("spaces around cells are stored") == 1
+@pytest.mark.parametrize("text", ["a,    x\n", " a,1\n", "a  ,1\nbcd,2\n", 'a,"1"\nb,2 \n'])
+def test_spaces_that_may_be_padding_or_data_are_refused(tmp_path, text):
+    assert "--strip-spaces" in refusal(tmp_path / "a.csv", text, header=False)
 
 
-def test_stored_spaces_after_text_cause_a_warning(tmp_path, capsys):
-    assert read(tmp_path / "a.csv", "a  ,1\nbcd,2\n", header=False) == {"a  ": "1", "bcd": "2"}
-    assert "spaces around cells are stored" in capsys.readouterr().err
-
-
-def test_a_space_at_the_end_of_the_header_does_not_make_the_file_padded(tmp_path, capsys):
+def test_a_space_at_the_end_of_the_header_does_not_make_the_file_padded(tmp_path):
     path = tmp_path / "a.csv"
     assert read(path, "key,value \na,x\n") == {"a": "x"}
-    assert capsys.readouterr().err == ""
-    assert read(path, "key,value \r\na,  indented\r\n") == {"a": "  indented"}
-    assert "spaces around cells are stored" in capsys.readouterr().err
+    assert "--keep-spaces" in refusal(path, "key,value \r\na,  indented\r\n")
 
 
 def test_the_order_of_the_rows_does_not_change_their_cells(tmp_path):
@@ -134,14 +135,12 @@ def test_the_order_of_the_rows_does_not_change_their_cells(tmp_path):
     [
         (' "Smith, Ada" ', "Smith, Ada"),
         (' "a 12"" pipe"', 'a 12" pipe'),
-        (' "Blue" songs', ' "Blue" songs'),
-        (' "', ' "'),
     ],
 )
-def test_beyond_the_sample_only_a_whole_quoted_cell_loses_its_padding(tmp_path, cell, value):
-    text = "".join(f"{number}, x\n" for number in range(200)) + f"a,{cell}\nb,{cell}\nc, x\n"
-    found = read(tmp_path / "a.csv", text, header=False)
-    assert (found["0"], found["a"], found["b"], found["c"]) == (" x", value, value, " x")
+def test_beyond_the_sample_a_quoted_cell_still_loses_its_padding(tmp_path, cell, value):
+    text = "".join(f"{number},x, unused\n" for number in range(200)) + f"a,{cell},\n"
+    found = read(tmp_path / "a.csv", text, header=False, key="1", value="2")
+    assert (found["0"], found["a"]) == ("x", value)
 
 
 @pytest.mark.parametrize(
@@ -192,8 +191,9 @@ def test_the_advice_to_choose_columns_says_that_cells_are_dropped(tmp_path):
     assert "in double quotes; to drop the other cells, choose columns" in advice
 
 
-@pytest.mark.parametrize(("remembered", "keys"), [(2, "only 2 keys"), (1, "at most 3 keys")])
-def test_repeated_keys_are_reported(command, tmp_path, monkeypatch, remembered, keys):
-    monkeypatch.setattr(importer, "_REMEMBERED_KEYS_MAX", remembered)
-    (path := tmp_path / "a.csv").write_text("key,value\na,1\nb,2\na,3\nb,4\n")
-    assert f"the 4 rows have {keys}" in command("import", str(path), "--dry-run").err
+def test_only_rows_that_differ_count_as_a_repeated_key(command, tmp_path):
+    (path := tmp_path / "a.csv").write_text("id,n\na,1\na,1\n")
+    assert command("import", str(path), "--dry-run", "--key", "id").code == 0
+    path.write_text("key,value\na,1\nb,2\na,3\n")
+    finished = command("import", str(path), "--dry-run")
+    assert (finished.code, "such as a are repeated" in finished.err) == (0, True)

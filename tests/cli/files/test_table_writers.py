@@ -125,8 +125,7 @@ def part(path, name, **columns):
 def test_a_directory_is_read_with_the_columns_in_its_paths(path):
     part(path, "year=2024/zip=007/_land=a%2Fb/part-0", code=["a"])
     part(path, "year=__HIVE_DEFAULT_PARTITION__/zip=12/_land=/part-0", code=["b"])
-    part(path, "_temporary/0/part-0", code=["unfinished"])
-    for marker in ("_SUCCESS", ".part-0.crc"):
+    for marker in ("_SUCCESS", ".part-0.crc", "README.md", "year=2024_$folder$"):
         (path / marker).touch()
     assert objects(path) == [
         {"code": "a", "year": 2024, "zip": "007", "_land": "a/b"},
@@ -155,7 +154,7 @@ def test_folders_without_a_column_name_give_one_warning(path, capsys):
     assert "such as 10115 are not added" in warning
 
 
-@pytest.mark.parametrize("name", ["_temporary/0/part-1", "_b.parquet", ".old/b.parquet"])
+@pytest.mark.parametrize("name", ["_b.parquet", ".old/b.parquet"])
 def test_a_skipped_file_that_may_hold_rows_gives_a_warning(path, capsys, name):
     part(path, "a.parquet", code=["a"])
     (path / "_temporary/0").mkdir(parents=True)
@@ -164,7 +163,14 @@ def test_a_skipped_file_that_may_hold_rows_gives_a_warning(path, capsys, name):
     assert (objects(path), capsys.readouterr().err) == ([{"code": "a"}], "")
     part(path, name, code=["b"])
     assert objects(path) == [{"code": "a"}]
-    assert f"skipped {name}, so rows may be missing" in capsys.readouterr().err
+    assert f"skipped {name}" in capsys.readouterr().err
+
+
+def test_a_table_with_unfinished_rows_is_refused(path):
+    part(path, "a.parquet", code=["a"])
+    part(path, "_temporary/0/part-1", code=["b"])
+    with pytest.raises(ConfigurationError, match="_temporary holds unfinished rows"):
+        objects(path)
 
 
 def test_one_warning_names_the_guessed_types_of_partitions(path, capsys):
@@ -256,6 +262,12 @@ KINDS = {
 """For each column: its type, a function that draws a cell, and one that parses an exported cell."""
 
 
+def without_nan(cell):
+    if isinstance(cell, dict):
+        return {name: without_nan(each) for name, each in cell.items()}
+    return None if isinstance(cell, float) and math.isnan(cell) else cell
+
+
 def write_with_pandas(table, path, partitions, random):
     frame = table.to_pandas(types_mapper=pd.ArrowDtype)
     if random.random() < 0.5:
@@ -276,7 +288,7 @@ def write_with_duckdb(table, path, partitions, _random):
 
 @pytest.mark.parametrize("seed", range(SEEDS))
 @pytest.mark.parametrize("write", [write_with_pandas, write_with_polars, write_with_duckdb])
-def test_every_value_comes_back_or_a_message_names_its_column(path, capsys, write, seed):
+def test_every_value_comes_back_and_nan_as_null(path, write, seed):
     random = Random(f"{write.__name__} {seed}")
     count, names = random.choice((1, 5, 70)), random.sample(list(KINDS), 9)
     if write is write_with_duckdb:  # it writes durations as INTERVAL, which an import refuses
@@ -294,7 +306,6 @@ def test_every_value_comes_back_or_a_message_names_its_column(path, capsys, writ
         for row in imported(path, key="id"):
             writer.write(*row)
 
-    warnings = capsys.readouterr().err
     back = pq.read_table(exported).sort_by("id").to_pydict()
     assert back.pop("id") == list(range(1, count + 1))
     assert back.keys() == cells.keys()
@@ -303,4 +314,4 @@ def test_every_value_comes_back_or_a_message_names_its_column(path, capsys, writ
         found = [None if cell is None else parse(cell) for cell in back[name]]
         if name == "text" and name in partitions:  # a path does not say whether 7 is text
             found = [cell and cell.replace("True", "true") for cell in found]
-        assert found == cells[name] or f"column {name} has NaN" in warnings, name
+        assert found == list(map(without_nan, cells[name])), name

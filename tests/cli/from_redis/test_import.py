@@ -303,7 +303,7 @@ def test_ctrl_c_ends_the_import_even_if_redis_py_swallows_the_cancellation(
     execute = AsyncRedis.execute_command
 
     async def swallowing(self: AsyncRedis, *words: Any) -> Any:
-        if words[0] == "EVAL":
+        if words[0].startswith("EVAL"):
             signal.raise_signal(signal.SIGINT)
             with suppress(asyncio.CancelledError):
                 await asyncio.Event().wait()

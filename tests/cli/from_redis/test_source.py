@@ -86,7 +86,9 @@ def test_a_server_without_memory_and_config_is_imported(
 
 @pytest.mark.parametrize("name", ["EVAL", "SCAN", "HGETALL"])
 def test_a_missing_command_is_named(run: Import, tmp_path: Path, name: str) -> None:
-    with redis_server(tmp_path, "--rename-command", name, "") as server:
+    names = ["EVAL", "EVAL_RO"] if name == "EVAL" else [name]
+    options = [word for each in names for word in ("--rename-command", each, "")]
+    with redis_server(tmp_path, *options) as server:
         server.db().hset("user", "name", "ada")
         run.url = server.url
         line = error_line(finished := run.plain())
@@ -101,6 +103,20 @@ def test_a_command_that_a_script_may_not_call_is_a_matter_of_rights(
     source.db().execute_command("ACL SETUSER default -hgetall")
     line = error_line(finished := run.plain())
     assert (finished.code, "HGETALL" in line, "+@read" in line) == (5, True, True)
+
+
+def test_an_import_needs_no_right_to_write_and_goes_on_while_writers_are_paused(
+    run: Import, source: Server, gateway: Server
+) -> None:
+    source.db().hset("user", "name", "ada")
+    source.db().execute_command("ACL SETUSER reader on >secret %R~* +@read +eval_ro +info +select")
+    run.url = source.url.replace("//", "//reader:secret@")
+    source.db().execute_command("CLIENT PAUSE 60000 WRITE")
+    try:
+        assert run() == 0
+    finally:
+        source.db().execute_command("CLIENT UNPAUSE")
+    assert gateway.db().hget("user", "name") == b"ada"
 
 
 def test_a_busy_server_is_unavailable(run: Import, source: Server) -> None:

@@ -1,0 +1,85 @@
+"""An import reads the files of other programs as they were meant, and ignores unused data."""
+
+import pytest
+
+from kvstore.datatools.files.row_layout import FileFormat, FileLayout
+from tests.cli.files.test_row_layouts import read, refusal, rows_of
+
+ROWS = {"a": "1", "b": "2"}
+FIELDS = {"key": "id", "value": "n"}
+
+
+@pytest.mark.parametrize(
+    ("text", "layout"),
+    [
+        pytest.param("id|n\na|1\nb|2\n(2 rows)\n", {}, id="psql -A"),
+        pytest.param(" id | n \n----+---\n a  | 1\n b  | 2\n(2 rows)\n\n", {}, id="psql"),
+        pytest.param("id,n\r\n--,-\r\na,1\r\nb,2\r\n\r\n(2 rows affected)\r\n", {}, id="sqlcmd"),
+        pytest.param("| id | n |\n|:---|--:|\n| a | 1 |\n| b | 2 |\n", {}, id="Markdown"),
+        pytest.param(
+            '#TYPE System.Object\r\n"id","n"\r\n"a","1"\r\n"b","2"\r\n', {}, id="PowerShell"
+        ),
+        pytest.param("sep=;\nid;n\na;1\nsep=;\nid;n\nb;2\n", {}, id="joined, with sep="),
+        pytest.param('[{"id": "a", "n": 1}]\n[{"id": "b", "n": 2}]', {}, id="joined arrays"),
+        pytest.param(
+            '\ufeffa,1\r\n\ufeff"b",2\r\n\ufeff',
+            {"header": False, "key": "1", "value": "2"},
+            id="joined, without a header",
+        ),
+        pytest.param('id,x\na,"{""n"": 1}"\nb,"{""n"": 2}"\n', {"value": "x.n"}, id="nested"),
+        pytest.param("id,ttl_ms\na,1\nb,2\n", {"value": "ttl_ms"}, id="ttl_ms as the value"),
+    ],
+)
+def test_a_file_is_read_as_it_was_meant(tmp_path, capsys, text, layout):
+    assert read(path := tmp_path / "rows", text, **FIELDS | layout) == ROWS
+    assert not any(row.ttl_ms for row in rows_of(path, FileLayout(**FIELDS | layout)))
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("row", ["KEY,VALUE", "Key,value", "-,-", "--,", "(1 row),"])
+def test_a_row_that_only_resembles_a_header_a_rule_or_a_footer_is_data(tmp_path, row):
+    assert read(tmp_path / "a.csv", f"key,value\n{row}\n") == dict([row.split(",")])
+
+
+def test_a_count_of_rows_is_no_key_unless_it_is_wrong(tmp_path):
+    assert list(read(tmp_path / "a.csv", "id\na\n(1 row)\n", key="id")) == ["a"]
+    assert "line 3: 1 cell" in refusal(tmp_path / "a.csv", "key,value\na,1\n(2 rows)\n")
+
+
+def test_lists_are_a_row_only_among_other_rows_or_on_request(tmp_path):
+    path, row = tmp_path / "a.json", '{"key": ["a", "b"], "value": [1, 2]}'
+    assert "a list for each column" in refusal(path, row)
+    expected = {'["a", "b"]': "[1, 2]"}
+    assert read(path, row * 2) == read(path, row, format=FileFormat.JSON) == expected
+
+
+@pytest.mark.parametrize("name", [b"note", b"", b"Gr\xf6\xdfe", b"'=x"])
+@pytest.mark.parametrize("cell", [b"\xe9", b" x ", b"'=1", b"\0", b'{"base64":"?"}'])
+def test_an_unused_column_may_hold_anything(tmp_path, capsys, name, cell):
+    data = b"id,n,%b\na,1,%b\nb,2,\n" % (name, cell)
+    assert read(tmp_path / "a.csv", data, **FIELDS) == ROWS
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("cell", [b'"\xe9"', b"NaN", b'"\\ud800"', b'{"base64": "?"}'])
+def test_an_unused_field_may_hold_anything(tmp_path, cell):
+    data = b'[{"id": "a", "n": 1, "x": %b}, {"id": "b", "n": 2}]' % cell
+    assert read(tmp_path / "a.json", data, **FIELDS) == ROWS
+
+
+def test_without_ttls_their_columns_are_unused(tmp_path):
+    text = "id,n,ttl_ms,ttl_ms\na,1,-1,\nb,2,soon,\n"
+    assert read(tmp_path / "a.csv", text, **FIELDS, ttls=False) == ROWS
+
+
+def test_columns_without_a_name_are_left_out_only_while_they_are_empty(tmp_path):
+    path = tmp_path / "a.csv"
+    assert read(path, "id,,,n\na,,,1\n", key="id") == {"a": '{"id": "a", "n": "1"}'}
+    assert "2 columns have the name ''" in refusal(path, "id,,,n\na,,x,1\n", key="id")
+    assert "3 cells for 2 columns" in refusal(path, "id,n,\na,1,x\n", key="id")
+
+
+def test_a_row_with_the_fields_of_a_dump_is_read_if_it_has_no_base64(tmp_path):
+    text = '{"key": "a", "flags": 0, "value": "1"}'
+    assert read(tmp_path / "a.json", text, value="value") == {"a": "1"}
+    assert read(tmp_path / "a.csv", "key,flags,value\na,0,Anna\n", value="value") == {"a": "Anna"}
