@@ -76,6 +76,7 @@ if TYPE_CHECKING:
         Unavailable,
         UndecodableValue,
         UsageWarning,
+        ValueTooLarge,
     )
     from kvstore.local import LocalCluster
     from kvstore.operations import (
@@ -183,6 +184,7 @@ __all__ = [
     "UndecodableValue",
     "Unset",
     "UsageWarning",
+    "ValueTooLarge",
 ]
 
 _EXPORTS_BY_MODULE: Final = {

@@ -18,7 +18,6 @@ from kvstore.client import AsyncClient
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
-from tests.support.usage import ignores_usage_warnings
 
 
 @pytest.fixture
@@ -94,13 +93,12 @@ async def test_a_transaction_adds_the_prefix_to_its_keys(kv: AsyncClient, app: A
         await app.transaction(then=[Put("a", "no number"), Increment("a")])
 
 
-@ignores_usage_warnings
 async def test_a_lock_uses_the_prefixed_key_for_its_record_and_its_fence(
     kv: AsyncClient, app: AsyncClient
 ) -> None:
     async with app.lock("nightly") as lock:
         assert lock.name == b"nightly"
-        assert await kv.get("{app}/nightly") is not None
+        assert await kv.exists("{app}/nightly")
         assert lock.fence.lock == b"{app}/nightly"
         await app.put("report", "done", fence=lock.fence)
     assert await kv.get("{app}/nightly") is None

@@ -28,7 +28,7 @@ from kvstore.replica.reads.write_pauses import WritePauses
 from tests.simulation.clusters import PARTITIONS
 from tests.simulation.stage import a_stage, replica_of
 from tests.simulation.test_mixed import WITHOUT_FAULTS, reports
-from tests.support.usage import ignores_usage_warnings
+from tests.support.usage import another_client
 
 PIECE_KEYS = 4
 PREPARE, COMMIT, RESOLVE = OperationKind.PREPARE, OperationKind.COMMIT, OperationKind.RESOLVE
@@ -266,7 +266,6 @@ def test_a_delete_of_an_empty_range_still_confirms_the_reads(stage, is_changed):
     assert isinstance(attempt.exception(), TransactionConflict if is_changed else type(None))
 
 
-@ignores_usage_warnings
 def test_a_client_with_the_longest_default_timeout_retries_after_a_conflict(stage, monkeypatch):
     monkeypatch.setattr(pacing, "allowance_s", lambda *_: 20.0)
     program = with_old_values(stage, SPREAD)
@@ -274,7 +273,7 @@ def test_a_client_with_the_longest_default_timeout_retries_after_a_conflict(stag
 
     async def work(txn):
         if await txn.get(SPREAD[0]) == b"old":
-            await program.kv.put(SPREAD[0], "changed")
+            await another_client(program.kv).put(SPREAD[0], "changed")
         await put_all(SPREAD, "new")(txn)
 
     program.run(program.kv.run(work))

@@ -1,5 +1,10 @@
-"""A mark for tests that cause a UsageWarning on purpose. In all other tests, it is an error."""
+"""Lets a test interfere with a client's own transactions and locks, which the client refuses."""
 
-import pytest
+from kvstore.client.base import switch_off_usage_checks
 
-ignores_usage_warnings = pytest.mark.filterwarnings("ignore::kvstore.UsageWarning")
+
+def another_client(kv):
+    """Returns a view of `kv` whose calls count as those of another client."""
+    view = kv.prefixed("")
+    switch_off_usage_checks(view)
+    return view

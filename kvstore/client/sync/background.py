@@ -15,6 +15,7 @@ import selectors
 import socket
 import sys
 from collections.abc import Callable, Coroutine, Generator, Iterable
+from contextvars import copy_context
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -29,6 +30,7 @@ from kvstore.client.transport.fork import (
     register_fork_handler,
     reset_if_forked,
 )
+from kvstore.client.usage import ENCLOSING_ATTEMPTS
 from kvstore.client.waits import WaitEnded, Waits
 from kvstore.errors import ClientClosed, InvariantViolation, KVStoreError, Unavailable
 from kvstore.net.native import NativeThread, new_rlock, release_if_held, thread_id, unpatched
@@ -88,7 +90,9 @@ class BackgroundLoop:
         reset_if_forked()
         try:
             handover = self.handover or self.start()
-            result: T = handover.run(partial(asyncio.create_task, job), timeout_s)
+            # A transaction must learn what its function reads through the client.
+            context = copy_context() if ENCLOSING_ATTEMPTS.get() else None
+            result: T = handover.run(partial(asyncio.create_task, job, context=context), timeout_s)
         except (ClientClosed, Unavailable, CalledFromOwnThread):
             job.close()  # it may not have begun
             raise

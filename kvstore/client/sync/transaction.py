@@ -39,7 +39,7 @@ class Transaction(ThreadedTransaction[V]):
 
     def get(self, key: bytes | str) -> V | None:
         """Returns the value of `key`, or None."""
-        self._usage.values("get", (key,))
+        self._usage.read("get", key)
         return self._run_step(self._source.get(key))
 
     def exists(self, key: bytes | str) -> bool:
@@ -48,7 +48,6 @@ class Transaction(ThreadedTransaction[V]):
 
     def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict from those of `keys` that exist to their values, in the given order."""
-        self._usage.values("get_many", keys)
         return self._background.run(self._source.get_many(collected(keys)))
 
     def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:

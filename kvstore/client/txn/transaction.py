@@ -127,7 +127,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def get(self, key: bytes | str) -> V | None:
         """Returns the value of `key`, or None."""
-        self._usage.values("get", (key,))
+        self._usage.read("get", key)
         return await self._get(key)
 
     async def _get(self, key: bytes | str) -> V | None:
@@ -143,7 +143,6 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
         """Returns a dict from those of `keys` that exist to their values, in the given order."""
-        self._usage.values("get_many", keys)
         named, values = await self._read(keys), dict[bytes, V]()
 
         def decode(name: bytes) -> None:

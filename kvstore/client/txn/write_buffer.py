@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from kvstore.client.values import Codec
+from kvstore.client.txn.if_value import TypedCondition
 from kvstore.codec.change import (
     Action,
     ChangeStatus,
@@ -21,10 +20,8 @@ from kvstore.codec.transaction import change_of
 from kvstore.operations.operation import encode_mutation, rejection_error
 
 
-class _TypedCondition(NamedTuple):
-    """An `if_value` that holds for any bytes which `codec` decodes to the same value."""
-
-    codec: Codec[Any]
+class _PlacedCondition(NamedTuple):
+    condition: TypedCondition
     limits: Limits
     position: int
     """The index of the write in `WriteBuffer.operations`."""
@@ -49,7 +46,7 @@ class WriteBuffer:
         `operations` contains deletes only for the keys in `by_key`; the commit must look up the
         other keys and pass them to `delete`.
         """
-        self.typed_conditions: dict[bytes, dict[int, _TypedCondition]] = {}
+        self.typed_conditions: dict[bytes, dict[int, _PlacedCondition]] = {}
         """The conditions for `respell_conditions`, by key and by index in `by_key`."""
 
     def __bool__(self) -> bool:
@@ -65,12 +62,12 @@ class WriteBuffer:
             self.delete(key, limits)
         self._append(kind, key, argument)
 
-    def note_typed_condition(self, codec: Codec[Any], limits: Limits) -> None:
-        """Records that `codec` has encoded the `if_value` of the last write."""
+    def note_typed_condition(self, condition: TypedCondition, limits: Limits) -> None:
+        """Records that `condition` is the `if_value` of the last write."""
         _kind, key, _argument = self.operations[-1]
         conditions = self.typed_conditions.setdefault(key, {})
         position = len(self.operations) - 1
-        conditions[len(self.by_key[key]) - 1] = _TypedCondition(codec, limits, position)
+        conditions[len(self.by_key[key]) - 1] = _PlacedCondition(condition, limits, position)
 
     def respell_conditions(self, key: bytes, record: Record | None) -> None:
         """Replaces each typed `if_value` of `key` with the bytes that its write will meet, if those
@@ -79,9 +76,9 @@ class WriteBuffer:
         value = None if record is None else record.value
         for index, change in enumerate(changes):
             if index in conditions and value is not None:
-                codec, limits, position = conditions[index]
-                if codec._is_spelling_of(value, change.if_value or b""):
-                    changes[index] = replace(change, if_value=value)
+                condition, limits, position = conditions[index]
+                if condition.holds_for(value):
+                    changes[index] = condition.respelled(change, value)
                     kind, argument = encode_mutation(key, changes[index], limits)
                     self.operations[position] = kind, key, argument
             value = apply_change(changes[index], value)[1]

@@ -29,7 +29,7 @@ from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
 from tests.client.lock.test_lock import expire
 from tests.client.lock.test_lock_queue import queue_entries
-from tests.support.usage import ignores_usage_warnings
+from tests.support.usage import another_client
 from tests.support.waiting import until
 
 NAME = "{jobs}leader"
@@ -80,12 +80,11 @@ async def test_a_registration_returns_after_an_outage_and_logs_it_once(
     assert caplog.text.count("cannot renew") == 1
 
 
-@ignores_usage_warnings
 async def test_a_registration_leaves_another_value_alone_and_warns_once(
     kv: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with kv.register(KEY, "old", ttl=0.3):
-        await kv.put(KEY, "new")
+        await another_client(kv).put(KEY, "new")
         await until(lambda: "another value" in caplog.text)
         await asyncio.sleep(0.3)
     assert (await kv.get(KEY), await kv.ttl(KEY)) == (b"new", None)
@@ -209,11 +208,10 @@ async def test_a_campaign_outlasts_refusals_but_not_a_missing_permission(
             await anext(terms)
 
 
-@ignores_usage_warnings
 async def test_a_term_ends_when_its_key_is_deleted(kv: AsyncClient) -> None:
     async with aclosing(kv.campaign(NAME, "a", ttl=0.9)) as terms:
         term = await anext(terms)
-        await kv.delete(NAME)
+        await another_client(kv).delete(NAME)
         await asyncio.wait_for(term.lost.wait(), 0.6)
 
 
@@ -303,7 +301,6 @@ def test_invalid_arguments_are_refused_at_the_call() -> None:
 
 
 @pytest.mark.parametrize("is_noticed", [True, False])
-@ignores_usage_warnings
 async def test_releasing_a_lost_lock_logs_one_warning(
     kv: AsyncClient, caplog: pytest.LogCaptureFixture, is_noticed: bool
 ) -> None:
@@ -311,7 +308,7 @@ async def test_releasing_a_lost_lock_logs_one_warning(
         pass
     assert not caplog.records
     async with kv.lock(NAME, ttl=0.3 if is_noticed else 60) as lock:
-        await kv.delete(NAME)
+        await another_client(kv).delete(NAME)
         await until(lambda: lock.is_lost == is_noticed)
     assert [(each.levelname, "was lost" in each.message) for each in caplog.records] == [
         ("WARNING", True)

@@ -17,7 +17,6 @@ from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import FakeCluster
-from tests.support.usage import ignores_usage_warnings
 
 KEYS = [
     b"",
@@ -59,9 +58,9 @@ async def test_a_scan_returns_all_keys_in_byte_order(
     [
         ({"prefix": b"1/"}, lambda key: key.startswith(b"1/")),
         ({"prefix": "1/", "start": "1/150"}, lambda key: b"1/150" <= key < b"10"),
-        ({"prefix": "1/", "start": "0"}, lambda key: key.startswith(b"1/")),
+        ({"prefix": "1/", "start": ""}, lambda key: key.startswith(b"1/")),
         ({"prefix": "1/", "end": "1/1"}, lambda key: b"1/" <= key < b"1/1"),
-        ({"prefix": "1/", "end": "9"}, lambda key: key.startswith(b"1/")),
+        ({"prefix": "1/", "end": "10"}, lambda key: key.startswith(b"1/")),
         ({"start": "1/", "end": "2/"}, lambda key: b"1/" <= key < b"2/"),
         ({"start": "2/299"}, lambda key: key >= b"2/299"),
         ({"end": "0/003"}, lambda key: key < b"0/003"),
@@ -71,7 +70,6 @@ async def test_a_scan_returns_all_keys_in_byte_order(
     ],
 )
 @pytest.mark.parametrize("limit", [None, 0, 1, 5, 50, 1000])
-@ignores_usage_warnings
 async def test_a_scan_respects_prefix_start_end_and_limit(  # type: ignore[no-untyped-def]  # a table of keyword arguments
     kv: AsyncClient, filled: dict[bytes, bytes], bounds, wanted, limit: int | None
 ) -> None:

@@ -32,7 +32,7 @@ from kvstore.cluster.levels import LEVEL
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
-from tests.support.usage import ignores_usage_warnings
+from tests.support.usage import another_client
 from tests.support.waiting import until
 
 pytestmark = [
@@ -163,7 +163,6 @@ def test_an_exception_of_a_signal_handler_is_never_taken_for_an_error_of_the_cli
     assert step > 20
 
 
-@ignores_usage_warnings
 def test_a_time_limit_ends_a_transaction_whose_reads_are_outdated(kv: Client) -> None:
     def time_limit(_number: int, _frame: object) -> None:
         raise TimeoutError
@@ -172,7 +171,7 @@ def test_a_time_limit_ends_a_transaction_whose_reads_are_outdated(kv: Client) ->
         attempts.append(txn.get("{t}a"))
         txn.get("scan/1")
         if len(attempts) == 1:
-            kv.put("{t}a", "changed")
+            another_client(kv).put("{t}a", "changed")
             signal.raise_signal(signal.SIGUSR1)
 
     attempts: list[bytes] = []

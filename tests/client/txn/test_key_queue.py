@@ -11,7 +11,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.txn import key_queue as turns
 from kvstore.client.txn.key_queue import KeyQueues, KeyQueueTurn
 from tests.support.turns import settled
-from tests.support.usage import ignores_usage_warnings
+from tests.support.usage import another_client
 
 
 def later() -> float:
@@ -81,7 +81,6 @@ async def test_the_wait_for_a_turn_ends_at_the_deadline() -> None:
     assert queues.keys() == {b"a"}
 
 
-@ignores_usage_warnings
 async def test_a_nested_transaction_on_the_same_key_does_not_deadlock(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -97,7 +96,7 @@ async def test_a_nested_transaction_on_the_same_key_does_not_deadlock(
         attempts += 1
         number = int(await txn.get("{t}n") or 0)
         if attempts < 3:
-            await kv.run(more)
+            await another_client(kv).run(more)
         txn.put("{t}n", str(10 * number))
 
     await kv.run(work)

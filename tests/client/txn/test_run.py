@@ -23,7 +23,7 @@ from kvstore.client.txn import state
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
 from tests.client.memory_world import World
-from tests.support.usage import ignores_usage_warnings
+from tests.support.usage import another_client
 
 Txn = AsyncTransaction[bytes]
 
@@ -44,7 +44,6 @@ async def test_a_transaction_reads_its_own_writes(kv: AsyncClient, cluster: Fake
     assert cluster.data == {b"{t}new": b"ab"}
 
 
-@ignores_usage_warnings
 async def test_run_retries_the_function_after_a_conflict(kv: AsyncClient) -> None:
     await kv.put("{t}n", "1")
     attempts = 0
@@ -54,7 +53,7 @@ async def test_run_retries_the_function_after_a_conflict(kv: AsyncClient) -> Non
         attempts += 1
         number = int(await txn.get("{t}n") or 0)
         if attempts < 3:
-            await kv.increment("{t}n")
+            await another_client(kv).increment("{t}n")
         txn.put("{t}n", str(10 * number))
 
     await kv.run(work)
@@ -72,7 +71,6 @@ async def test_an_exception_in_the_function_aborts_the_transaction(kv: AsyncClie
     assert await kv.get("{t}a") is None
 
 
-@ignores_usage_warnings
 async def test_an_exception_caused_by_a_stale_read_leads_to_a_retry(kv: AsyncClient) -> None:
     await kv.put_many({"{t}a": "1", "{t}b": "1"})
     attempts = 0
@@ -82,7 +80,7 @@ async def test_an_exception_caused_by_a_stale_read_leads_to_a_retry(kv: AsyncCli
         attempts += 1
         first = await txn.get("{t}a")
         if attempts == 1:
-            await kv.put_many({"{t}a": "2", "{t}b": "2"})
+            await another_client(kv).put_many({"{t}a": "2", "{t}b": "2"})
         if first != await txn.get("{t}b"):
             raise ValueError("the two always agree")
 
@@ -130,7 +128,6 @@ async def test_a_commit_of_unknown_outcome_is_not_retried(
     assert attempts == 1
 
 
-@ignores_usage_warnings
 def test_run_raises_transaction_conflict_when_its_timeout_expires() -> None:
     world = World(iter(()))
 
@@ -139,7 +136,7 @@ def test_run_raises_transaction_conflict_when_its_timeout_expires() -> None:
 
             async def work(txn: Txn) -> None:
                 await txn.get("{t}n")
-                await kv.increment("{t}n")
+                await another_client(kv).increment("{t}n")
                 txn.put("{t}n", "0")
 
             with pytest.raises(TransactionConflict, match="attempts committed in time") as caught:
@@ -189,7 +186,6 @@ def client(background: BackgroundCluster) -> Iterator[Client]:
         yield client
 
 
-@ignores_usage_warnings
 def test_the_sync_client_supports_run_and_begin(client: Client) -> None:
     client.put("{t}alice", "100")
     attempts = 0
@@ -199,7 +195,7 @@ def test_the_sync_client_supports_run_and_begin(client: Client) -> None:
         attempts += 1
         alice = int(txn.get("{t}alice"))
         if attempts == 1:
-            client.put("{t}alice", "50")
+            another_client(client).put("{t}alice", "50")
         txn.put("{t}alice", str(alice - 5))
         txn.increment("{t}bob", 5)
         return alice - 5

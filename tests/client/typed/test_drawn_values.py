@@ -50,9 +50,9 @@ def judge(codec, adapter, value):
     released = stored_by_0_13_0(adapter, value)
     was_correct = released is not None and released[1] == value
     if released is not None:
-        read, conditions = codec.decoded("key", released[0]), codec._for_conditions()
+        read = codec.decoded("key", released[0])
         assert read == value or not was_correct
-        assert conditions._is_spelling_of(released[0], conditions.encoded("if_value", read))
+        assert codec._is_spelling_of(released[0], codec._encoded_condition(read))
     try:
         data = codec.encoded("value", value)
     except InvalidArgument as refusal:

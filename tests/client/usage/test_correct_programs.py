@@ -156,9 +156,8 @@ async def two_watches_are_made_before_their_block(kv):
 @correct
 async def optional_objects_are_told_from_none(kv):
     async with kv.campaign("leader", "me") as terms:
-        term, scan = await anext(terms), kv.scan_keys()
+        term = await anext(terms)
         assert (term.lost or None) is term.lost
-        assert (scan or None) is scan
 
 
 @correct

@@ -18,7 +18,7 @@ from kvstore import (
     InvalidArgument,
     Put,
     ScanExpired,
-    UsageWarning,
+    Unavailable,
 )
 from kvstore.client.values import ByKey
 from kvstore.cluster.levels import LEVEL
@@ -265,17 +265,16 @@ async def test_data_that_resembles_the_queue_of_a_lock_is_not_skipped(kv):
         assert [(await anext(changes)).key for _ in jobs] == sorted(jobs)
 
 
-def test_a_blocking_watch_that_could_not_start_tries_again_when_it_is_used_later(background):
+@pytest.mark.parametrize("use", ["__enter__", "__next__", "take"])
+def test_a_blocking_watch_that_could_not_start_never_starts_late(background, use):
     nodes = background.cluster.nodes.values()
     with Client(background.cluster.endpoints) as kv:
         for node in nodes:
             node.always = every_section(kv_pb2.SECTION_STATUS_NOT_LEADER)
-        changes = kv.watch("key", timeout_s=1)
+        changes = kv.watch("key", timeout_s=0.3)
         for node in nodes:
             node.always = None
-        changes._failed_s -= 60
-        changes._source._options = replace(changes._source._options, timeout_s=60)
-        with pytest.warns(UsageWarning, match="starts only now"):
-            changes.__enter__()
-        kv.put("key", "seen")
-        assert next(changes).value == b"seen"
+        kv.put("key", "missed")
+        for _ in range(2):
+            with pytest.raises(Unavailable):
+                getattr(changes, use)()

@@ -23,7 +23,7 @@ from kvstore import (
 )
 from kvstore.client.txn import state
 from kvstore.client.txn.two_phase import TwoPhaseCommit
-from tests.support.usage import ignores_usage_warnings
+from tests.support.usage import another_client
 
 pytestmark = pytest.mark.process
 
@@ -44,7 +44,6 @@ async def tags(kv: AsyncClient) -> tuple[str, str]:
     return min(partitions, key=partitions.__getitem__), max(partitions, key=partitions.__getitem__)
 
 
-@ignores_usage_warnings
 async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -58,7 +57,9 @@ async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(
         attempts += 1
         first = await txn.get(here)
         if attempts == 1:
-            await kv.transaction(then=[Delete(there), Put(here, "job")], receipts=[])
+            await another_client(kv).transaction(
+                then=[Delete(there), Put(here, "job")], receipts=[]
+            )
         if first is None and await txn.get(there) is None:
             raise LookupError("there is no such job")
 

@@ -19,7 +19,6 @@ from kvstore import (
     InvalidArgument,
     Put,
     TransactionConflict,
-    UsageWarning,
 )
 from tests.support.both_clients import blocking, run_program, with_both_clients
 
@@ -152,9 +151,9 @@ async def others(kv, c):
     assert (await view.locate(c.a)).partition == c.raw.locate(c.stored(c.a)).partition
     assert view.index_of(c.a) == kv.index_of(c.stored(c.a)) > 0
     if c.prefix:
-        with pytest.raises(UsageWarning, match="ignores the client's prefix"):
+        with pytest.raises(InvalidArgument, match="covers the whole cluster"):
             await view.hot_keys()
-        with pytest.raises((UsageWarning, AttributeError), match="backup"):
+        with pytest.raises((InvalidArgument, AttributeError), match="backup"):
             await anext(view.backup(0))
 
 

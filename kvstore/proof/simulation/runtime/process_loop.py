@@ -158,8 +158,11 @@ class ProcessLoop:
         *args: *Ts,
         context: Context | None = None,
     ) -> _Handle:
-        """Schedules `callback` for the current instant. `context` is ignored."""
-        handle = _Handle(self, callback, args)
+        """Schedules `callback` for the current instant."""
+        if context is None:
+            handle = _Handle(self, callback, args)
+        else:  # the step of a task, which must not see the context variables of other tasks
+            handle = _Handle(self, context.run, (callback, *args))
         if not self.is_dead:
             self._soon(handle)
         return handle
@@ -297,11 +300,7 @@ class ProcessLoop:
 
 
 class _Handle(ScheduledEvent):
-    """A scheduled callback of a simulated process. Stands in for asyncio's TimerHandle.
-
-    The callback does not run in a contextvars context, because entering a context is slow
-    and no simulated code uses one.
-    """
+    """A scheduled callback of a simulated process. Stands in for asyncio's TimerHandle."""
 
     __slots__ = ("_args", "_callback", "_loop", "due_ns")
 
