@@ -114,6 +114,15 @@ async def test_a_cursor_resumes_after_the_changes_that_came_with_it(node: Node) 
     assert change.key == b"b"
 
 
+async def test_a_backlog_comes_in_messages_that_a_default_client_accepts(node: Node) -> None:
+    cursor = (await node.watch(prefix=b"page/")).cursor
+    await node.kv.put_many({f"page/{number}": bytes(100_000) for number in range(120)})
+    stream, counts = await node.watch(cursor=cursor), []
+    while sum(counts) < 120:
+        counts.append(len(await stream.read()))
+    assert 1 < max(counts) <= 11
+
+
 async def test_a_snapshot_comes_before_the_changes(node: Node) -> None:
     for key in ("a", "b"):
         await node.kv.put(key, "old")
