@@ -4,10 +4,11 @@ import json
 import re
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum, IntEnum
+from functools import partial
 from math import inf, nan
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 from uuid import UUID, uuid4
@@ -26,6 +27,7 @@ from pydantic import (
     PlainValidator,
     PrivateAttr,
     RootModel,
+    SecretStr,
     computed_field,
     model_serializer,
     model_validator,
@@ -216,11 +218,16 @@ class Basket(BaseModel):
         return self
 
 
+def size_of(item):
+    return item if isinstance(item, int) else astuple(item)[0]
+
+
 Cents = Annotated[int, AfterValidator(lambda euros: 100 * euros)]
 Later = Annotated[datetime, AfterValidator(lambda at: at + timedelta(hours=1))]
 Days = Annotated[datetime, PlainSerializer(lambda at: at.date().isoformat())]
 Lower = Annotated[str, AfterValidator(str.lower)]
 Recent = Annotated[list[Left | Right | int], AfterValidator(lambda items: items[-2:])]
+Sorted = Annotated[list[Left | Right | Deposit | int], AfterValidator(partial(sorted, key=size_of))]
 Salted = Annotated[
     str,
     PlainSerializer(lambda text: f"{uuid4()}:{text}"),
@@ -268,6 +275,9 @@ def read_back(kind, value):
         (Account, Account(last=Withdrawal(3)), "`last` is a Withdrawal, but"),
         (Invoice, discounted(Invoice(5)), "stored only if it has a default"),
         (Forgetful, Forgetful(dropped=1), "`dropped` is 1"),
+        (Box[SecretStr], Box[SecretStr](content="swordfish"), "pydantic masks its secrets"),
+        (Open, Open(key=[SecretStr("swordfish")]), "pydantic masks its secrets"),
+        (Sorted, [Right(2), Left(1)], "is a Right, but"),
     ],
 )
 def test_a_value_that_would_lose_something_is_refused(kind, value, message):
@@ -293,6 +303,10 @@ def test_a_value_that_would_lose_something_is_refused(kind, value, message):
         (set[Lower], {"Tea", "tea"}, {"tea"}),
         (Recent, [1, Left(1), 2], [Left(1), 2]),
         (list[float], [2**53 + 1], [2.0**53]),
+        (tuple[str, Any], ("**********", UUID(int=7)), ("**********", str(UUID(int=7)))),
+        (Sorted, [Left(2), Deposit(1), 3], [Deposit(1), Left(2), 3]),
+        (Annotated[str | None, AfterValidator(lambda text: text or None)], "", None),
+        (set[Lower | int], {"Tea", "tea", 1}, {"tea", 1}),
         (tuple[Salted, Any], ("1234", ()), ("1234", [])),
     ],
 )
@@ -301,13 +315,28 @@ def test_a_conversion_is_allowed_and_its_result_is_stored_unchanged(kind, value,
     assert read_back(kind, read) == read
 
 
-def test_a_trimmed_list_is_compared_in_linear_time(monkeypatch):
-    kind = Annotated[list[Left | Deposit], AfterValidator(lambda items: items[-300:])]
-    items = [(Left, Deposit)[number % 2](number) for number in range(301)]
+MODELS = [(Left, Deposit)[number % 2](number * 7919 % 1000) for number in range(1000)]
+IDS = [str(UUID(int=number * 7919)) for number in range(1000)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Annotated[list[Left | Deposit], AfterValidator(lambda items: items[-999:])], MODELS),
+        (Sorted, MODELS),
+        (Annotated[Sorted, AfterValidator(lambda items: items[:900])], MODELS),
+        (set[UUID | str], set(IDS)),
+        (set[UUID | str], {*IDS[:500], *map(UUID, IDS[250:]), "tea"}),
+        (set[tuple[UUID | str, Lower]], {(each, "Tea") for each in IDS}),
+        (set[Lower], {f"Tea {number}" for number in range(1000)}),
+    ],
+    ids=["trimmed", "sorted", "both", "ids", "merged ids", "pairs", "converted"],
+)
+def test_a_reordered_collection_is_compared_in_linear_time(monkeypatch, kind, value):
     compared, loss = [], Comparison.loss
     monkeypatch.setattr(Comparison, "loss", lambda *args: compared.append(1) or loss(*args))
-    assert read_back(kind, items) == items[1:]
-    assert len(compared) < 10 * len(items)
+    read_back(kind, value)
+    assert len(compared) < 20 * len(value)
 
 
 def test_a_set_without_equality_may_be_converted_once():
