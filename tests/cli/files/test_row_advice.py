@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from kvstore.datatools.files.importer import describe_speed
-from tests.cli.files.test_row_layouts import read, refusal
+from tests.cli.files.rows import read, refusal
 from tests.conftest import error_line
 
 WORD = r"""(?:'[^']*'|[\w./=-]*\w)"""

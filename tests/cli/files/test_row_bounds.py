@@ -17,7 +17,7 @@ from kvstore.datatools.files.row_reader import read_rows
 from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 from tests.cli import fuzz
-from tests.cli.files.test_row_layouts import read, refusal, round_trip
+from tests.cli.files.rows import read, refusal, round_trip
 from tests.support.fuzzing import run
 
 

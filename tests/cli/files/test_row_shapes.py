@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.datatools.files.row_layout import FileFormat, FileLayout
-from tests.cli.files.test_row_layouts import read, refusal, rows_of
+from tests.cli.files.rows import read, refusal, rows_of
 
 ROWS = {"a": "1", "b": "2"}
 FIELDS = {"key": "id", "value": "n"}

@@ -13,7 +13,7 @@ from kvstore.datatools.files import row_reader
 from kvstore.datatools.files.row_layout import DumpFormat, FileLayout
 from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
-from tests.cli.files.test_row_layouts import read, refusal, round_trip, rows_of
+from tests.cli.files.rows import read, refusal, round_trip, rows_of
 from tests.conftest import Command, error_line
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.datatools.files.row_layout import FileLayout
 from kvstore.errors import ConfigurationError
-from tests.cli.files.test_row_layouts import read, refusal, rows_of
+from tests.cli.files.rows import read, refusal, rows_of
 
 AS_WRITTEN = {"strips_spaces": False, "spreadsheet": False}
 
