@@ -111,8 +111,10 @@ def json_rows(chunks: Iterator[str]) -> Iterator[NumberedRow]:
     stream = JsonStream(chunks)
     while stream.peek() == "[":
         yield from stream.items()
-    while stream.peek():
-        if not stream.skip(","):
+    while first := stream.peek():
+        if first == ",":
+            stream.skip(",")
+        else:
             yield stream.line, stream.value()
 
 
