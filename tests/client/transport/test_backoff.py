@@ -172,10 +172,10 @@ async def test_a_background_write_does_not_cut_a_backoff_short(kv: AsyncClient, 
     writes = [dispatcher.write_in_background(0, b"key", b"", deadline_s, 0.0)]
     queue.record_failure(AttemptFailure("refused"))
     dispatcher.park(queue, 600)
-    due_s = queue.due_s
+    timer = queue._timer
 
     writes.append(dispatcher.write_in_background(0, b"key", b"", deadline_s, interval_s))
-    assert (queue.state, queue.due_s) == (QueueState.PARKED, due_s)
+    assert (queue.state, queue._timer) == (QueueState.PARKED, timer)
     await kv.aclose()
     assert all(isinstance(each.exception(), KVStoreError) for each in writes)
 
