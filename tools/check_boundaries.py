@@ -18,7 +18,7 @@ ROOT: Final = Path(__file__).parents[1]
 FEATURE_INTERFACE: Final = frozenset(
     {
         *("read", "query", "write", "write_in_background", "renew"),
-        *("wait_in_doubt", "write_progress_s"),
+        *("wait_in_doubt", "wait_for_sent_writes", "write_progress_s", "stops_at_full_disk"),
         *("partitions", "partition_of", "partitions_of"),
         *("cluster", "refresh", "adopt_map", "learn_leaders"),
         *("tickets", "check_page_backlog"),

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from enum import IntEnum, unique
 
-from kvstore.cluster.errors import NO_INODES
+from kvstore.cluster.errors import NO_INODES, SHORT_OF_SPACE, TAKES_NO_WRITES
 from kvstore.commitlog.segment_store import DELETED
 from kvstore.replica.deletes import ReadRecords, frees_space
 
@@ -144,12 +144,12 @@ class SpaceMonitor:
         """The error message: why space is short, where, and what to do."""
         if self.missing_file:
             return (
-                f"{self._where} takes no writes: {self.missing_file} was deleted or moved. Run"
+                f"{self._where} {TAKES_NO_WRITES}: {self.missing_file} was deleted or moved. Run"
                 " `kvstore backup --per-partition` before you stop any node. Then restart this one"
                 " with --rejoin or, if most nodes have lost files, restore into a new cluster"
             )
         if self.lacks_inodes:
-            return f"{self._where} takes no writes: {NO_INODES}; remove files there; reads go on"
+            return f"{self._where} {TAKES_NO_WRITES}: {NO_INODES}; remove files there; reads go on"
         if self.space is Space.NONE and not self.lacks_space:
             return (
                 f"{self._where} cannot keep up: writes are refused until the engine's flushes and"
@@ -157,7 +157,7 @@ class SpaceMonitor:
             )
         if self._shortage and (self._refused_by is not None or not self._log_has_space):
             return (
-                f"{self._where} takes no writes for now: {self._shortage}; it retries"
+                f"{self._where} {TAKES_NO_WRITES} for now: {self._shortage}; it retries"
                 f" automatically, and reads continue"
             )
         if self._refused_by is not None:
@@ -168,7 +168,7 @@ class SpaceMonitor:
             reason = f"{self.free_bytes} bytes are free, and the reserve is {self._reserve_bytes}"
         allowed = "reads and deletes" if self.space is Space.SHORT else "reads"
         return (
-            f"{self._where} is short of space: {reason}; free some space there, and writes are"
+            f"{self._where} {SHORT_OF_SPACE} {reason}; free some space there, and writes are"
             f" accepted again; {allowed} go on"
         )
 

@@ -40,10 +40,13 @@ def test_the_commands_start_gateways_that_serve_the_same_data(tmp_path: Path) ->
         )
         addresses = {"10.0.0.1:7001": f"{HOST}:{node}", "127.0.0.1:6379": beside}
         adapt(operator, "Running a gateway", addresses)
+        tagged = beside.replace("get greeting", "exists greeting").replace("hello", "0")
+        adapt(operator, "Job queues", {"'{jobs}/'": f"'{{jobs}}/' --listen {tagged}"})
         operator.type(f"export KVSTORE_ENDPOINTS={HOST}:{node}")
         try:
             operator.follow("The Redis gateway")
             operator.follow("Running a gateway")
+            operator.follow("Job queues")
         finally:
             operator.type("kvstore local down --data-dir local --delete-data")
-        assert list(operator.unread) == ["Job queues"]  # which test_busy_celery.py follows
+        assert not operator.unread

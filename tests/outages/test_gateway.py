@@ -91,51 +91,141 @@ def test_a_pop_whose_commit_is_in_doubt_gets_its_element(
     assert site.replies(worker, 8) == [reply]
 
 
-def test_a_blocked_worker_outwaits_the_push_that_serves_it(site: Site) -> None:
+def test_a_blocked_worker_and_the_push_that_serves_it_outwait_the_outage(site: Site) -> None:
     worker = site.send("BLPOP list 0")
     site.stage.wait(2)
     with site.outage(from_write=1):
-        assert site.replies(site.send("RPUSH list a"), 5.5)[0].startswith("-UNKNOWN")
-        assert site.replies(worker, 10) == []
-    assert site.replies(worker, 8) == [[b"list", b"a"]]
+        pusher = site.send("RPUSH list a")
+        assert site.replies(pusher, 15) == site.replies(worker, 0) == []
+    assert (site.replies(worker, 8), site.replies(pusher, 0)) == ([[b"list", b"a"]], [1])
 
 
 @pytest.mark.parametrize("is_blocked", [False, True])
 @pytest.mark.parametrize("leaves", [False, True])
-def test_a_pop_in_doubt_ends_at_its_timeout_or_with_its_client(
+def test_a_pop_in_doubt_outlasts_its_timeout_but_ends_with_its_clients(
     site: Site, is_blocked: bool, leaves: bool
 ) -> None:
     if not is_blocked:
         site.ask("RPUSH list a")
     with site.outage(from_write=1):
-        worker = site.send(f"BLPOP list {0 if leaves else 9}", closes_after_s=9 if leaves else None)
+        worker = site.send("BLPOP list 7", closes_after_s=9 if leaves else None)
         site.stage.wait(1)
-        site.send("RPUSH list b")
-        assert site.replies(worker, 7.5) == []
-        assert [each[:8] for each in site.replies(worker, 2)] == ([] if leaves else ["-UNKNOWN"])
+        site.send("RPUSH list a", closes_after_s=2)
+        assert site.replies(worker, 20) == []
         (user,) = site.gateway.shared.users
-        assert not user.scheduler.is_busy(b"redis/0/list")
+        assert user.scheduler.is_busy(b"redis/0/list") != leaves
+    assert site.replies(worker, 8) == ([] if leaves else [[b"list", b"a"]])
 
 
-def test_a_cache_read_ends_at_the_timeout_and_keeps_its_connection(site: Site) -> None:
-    with site.outage():
-        peer = site.send("GET key")
-        assert site.replies(peer, 5.1)[0].startswith("-LOADING")
-        assert not peer.is_closed
+@pytest.mark.parametrize("write", [0, 1, 2])
+@pytest.mark.parametrize("command", ["INCR count", "SET count 1", "MSET count 1 {b} 1"])
+def test_a_write_takes_effect_once_whenever_the_outage_begins(
+    site: Site, command: str, write: int
+) -> None:
+    with site.outage(from_write=write):
+        peer = site.send(command, "GET count")
+        replies = site.replies(peer, 30)
+    assert replies + site.replies(peer, 10) in ([1, b"1"], ["OK", b"1"])
+    assert site.program.run(site.program.kv.get_record("redis/0/count")).version == 1
 
 
-def test_a_lost_partition_delays_the_next_key_of_a_connection_by_one_timeout(site: Site) -> None:
+def test_a_lost_partition_delays_only_the_connections_that_need_it(site: Site) -> None:
     site.ask("SET {b} healthy")
     lost = site.program.run(site.program.kv.locate("redis/0/list")).partition
     site.program.holds = lambda _node, request: lost in getattr(request, "partition_ids", ())
-    error, _, value = site.replies(site.send("GET list", "SELECT 0", "GET {b}"), 5.2)
-    assert (error[:9], value) == ("-TRYAGAIN", b"healthy")
+    waiting = site.send("GET list", "SELECT 0", "GET {b}")
+    site.send("SET list 1", closes_after_s=1)
+    for _ in range(4):
+        assert site.replies(site.send("GET {b}", "INCR {b}n"), 0.5)[0] == b"healthy"
+        assert site.replies(waiting, 3) == []
 
 
-def test_a_stalled_pipeline_fails_within_twice_the_timeout(site: Site) -> None:
+@pytest.mark.parametrize("write", [0, 1, 3])
+def test_a_long_pipeline_keeps_its_order_through_an_outage(site: Site, write: int) -> None:
+    with site.outage(from_write=write):
+        peer = site.send(*[f"RPUSH events {each}" for each in range(1000)])
+        replies = site.replies(peer, 12)
+    assert replies + site.replies(peer, 10) == list(range(1, 1001))
+    assert site.ask("LRANGE events 0 -1") == [[b"%d" % each for each in range(1000)]]
+
+
+@pytest.mark.parametrize("patience_s", [0.3, 4.9, 7])
+@pytest.mark.parametrize(
+    ("write", "removal"),
+    [
+        (["SET k stale"], "DEL k"),
+        (["SET k stale"], "FLUSHDB"),
+        (["SET k stale"], "GET k"),
+        (["SADD k member"], "SREM k member"),
+        (["MULTI", "SET k 1", "SET {b} 1", "EXEC"], "DEL k"),
+        (["MULTI", "SET k 1", "SET {b} 1", "EXEC"], "EXISTS {b}"),
+    ],
+    ids=lambda each: each if isinstance(each, str) else each[0],
+)
+def test_a_write_whose_client_has_left_takes_effect_before_the_next_command_or_never(
+    site: Site, write: list[str], removal: str, patience_s: float
+) -> None:
+    """The network delays the request that decides the write, and all its retries."""
+    program, name = site.program, removal.replace("FLUSHDB", "- k").split()[1]
+    writes = iter(range(len(write) > 1, -1000, -1))
+
+    def is_deciding(_node: str, request: Any) -> bool:
+        return kv_pb2.SECTION_KIND_WRITE in getattr(request, "kinds", ()) and next(writes) <= 0
+
+    program.holds = is_deciding
+    site.send(*write, closes_after_s=patience_s)
+    site.stage.wait(patience_s + 0.01)
+    peer = site.send(removal, f"EXISTS {name}")
+    replies = site.replies(peer, 1)
+    program.release()
+    replies += site.replies(peer, 15)
+    assert site.ask(f"EXISTS {name}") == replies[1:] in ([0], [1])
+    assert removal != "GET k" or (replies[0] is not None) == replies[1]
+
+
+@pytest.fixture
+def site_with_a_reserve() -> Iterator[Site]:
+    with a_stage(disk_reserve_bytes=1 << 20) as stage:
+        yield Site(stage)
+
+
+@pytest.mark.parametrize("free_bytes", [900 << 10, 100 << 10])
+@pytest.mark.parametrize("command", ["SET a 1", "INCR a", "MSET a 1 {b} 1"])
+def test_a_full_disk_is_an_error_at_once(site_with_a_reserve, command, free_bytes) -> None:
+    site = site_with_a_reserve
+    for node in site.stage.cluster.nodes:
+        node.files.capacity_bytes = node.files.used_bytes + free_bytes
+    site.stage.wait(5)
+    assert "short of space" in site.replies(site.send(command), 3)[0]
+    refusal, value = site.replies(site.send(command, "SELECT 0", "GET a"), 0.6)[::2]
+    assert (refusal[:9], value) == ("-TRYAGAIN", None)
+
+
+def test_one_full_disk_causes_no_error(site_with_a_reserve) -> None:
+    site = site_with_a_reserve
+    partition = site.program.run(site.program.kv.locate("redis/0/a")).partition
+    files = site.stage.leader(partition).files
+    files.capacity_bytes = files.used_bytes + (100 << 10)
+    peer = site.send(*["INCR a", "SELECT 0"] * 2000)
+    assert site.replies(peer, 15)[::2] == list(range(1, 2001))
+
+
+def test_a_stopping_gateway_lets_commands_outwait_a_short_outage(site: Site) -> None:
     with site.outage():
-        replies = site.replies(site.send(*[f"SET {each} 1 NX" for each in range(100)]), 10)
-    assert [each[:9] for each in replies] == ["-TRYAGAIN"] * 100
+        peer = site.send("INCR count")
+        site.stage.wait(1)
+        stop = site.program.start(site.gateway.__aexit__())
+        assert site.replies(peer, 6) == []
+    site.stage.result(stop)
+    assert site.replies(peer, 0) == [1]
+
+
+def test_a_stopping_gateway_ends_in_a_long_outage_without_an_error_reply(site: Site) -> None:
+    with site.outage():
+        peer = site.send("INCR count")
+        site.stage.wait(1)
+        site.program.run(site.gateway.__aexit__())
+        assert (site.replies(peer, 0), peer.is_closed) == ([], True)
 
 
 @pytest.mark.parametrize("outage_s", [0, 1.5])

@@ -16,7 +16,6 @@ from unittest import mock
 
 import grpc
 import pytest
-import redis
 
 from kvstore import Client, LocalCluster, OutcomeUnknown, Unavailable
 from kvstore.codec.command import OperationKind, RequestId, encode_command
@@ -116,9 +115,6 @@ def refusing_proxy(cluster: LocalCluster) -> Iterator[None]:
 
 
 def is_outage_error(problem: Exception) -> bool:
-    if isinstance(problem, redis.RedisError):
-        is_parsed = isinstance(problem, redis.exceptions.TryAgainError)
-        return is_parsed or "TRYAGAIN" in str(problem) or "UNKNOWN" in str(problem)
     return isinstance(problem, Unavailable | OutcomeUnknown | grpc.RpcError)
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, nullcontext
 
 import grpc
 import pytest
@@ -82,15 +83,19 @@ async def test_with_10_000_watchers_large_values_cause_no_election_and_fit_the_b
 
 @pytest.mark.parametrize("has_majority", [True, False])
 def test_a_gateway_grows_by_less_than_200_mib(nodes: LocalCluster, has_majority: bool) -> None:
-    def replies(rounds: int, command: str, *values: bytes) -> set[str]:
-        """Returns the first words of the replies to AT_ONCE clients, each with its own key."""
+    def replies(rounds: int, command: str, *values: bytes, leaves: bool = False) -> set[str]:
+        """Returns the first words of the replies to AT_ONCE clients, each with its own key. With
+        `leaves`, each request has a connection of its own, and ends its input."""
 
         def client(key: int) -> set[str]:
-            connection, words = connections[key], set()
+            words = set()
             for _ in range(rounds):
-                connection.file.write(encoded(f"{command} {key}", *values))
-                connection.file.flush()
-                words.add(connection.next().split()[0])
+                with connected(port) if leaves else nullcontext(connections[key]) as connection:
+                    connection.file.write(encoded(f"{command} {key}", *values))
+                    connection.file.flush()
+                    if leaves:
+                        connection.socket.shutdown(socket.SHUT_WR)
+                    words.add(connection.next().split()[0])
                 assert resident_bytes(process.pid) - before < 200 << 20
             return words
 
@@ -109,4 +114,4 @@ def test_a_gateway_grows_by_less_than_200_mib(nodes: LocalCluster, has_majority:
             assert replies(15, "APPEND", VALUE) == {"-ERR"}
         else:
             lose_majority(nodes)
-            assert replies(15, "MSET", VALUE) <= {"-LOADING", "-TRYAGAIN", "-UNKNOWN"}
+            assert replies(15, "MSET", VALUE, leaves=True) <= {"-TRYAGAIN", "-UNKNOWN"}

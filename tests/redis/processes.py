@@ -20,8 +20,8 @@ from tests.support.warm_commands import start_command
 class InlineConnection:
     """A connection that sends inline commands, and reads the first line of each reply."""
 
-    def __init__(self, file: Any) -> None:
-        self.file = file
+    def __init__(self, file: Any, connection: socket.socket | None = None) -> None:
+        self.file, self.socket = file, connection
 
     def __call__(self, request: str) -> str:
         self.file.write(f"{request}\r\n".encode())
@@ -40,7 +40,7 @@ def connected(port: int, ca: Path | None = None, host: str = HOST) -> Iterator[I
         context.check_hostname = False
         connection = context.wrap_socket(connection)
     with connection, connection.makefile("rwb") as file:
-        yield InlineConnection(file)
+        yield InlineConnection(file, connection)
 
 
 @contextmanager
@@ -60,10 +60,10 @@ def gateway(*flags: str) -> Iterator[tuple[subprocess.Popen[str], int]]:
         yield process, next(e["port"] for e in events if e["event"] == "the gateway serves")
 
 
-def readiness(port: int, host: str = HOST) -> str:
-    """Returns the text of /readyz."""
+def readiness(port: int, host: str = HOST, path: str = "readyz") -> str:
+    """Returns the text of /readyz, or of another page beside it."""
     try:
-        page = build_opener(ProxyHandler({})).open(f"http://{host}:{port}/readyz", timeout=120)
+        page = build_opener(ProxyHandler({})).open(f"http://{host}:{port}/{path}", timeout=120)
     except HTTPError as refusal:
         page = refusal
     with page:

@@ -20,6 +20,7 @@ from kvstore.local.plan import HOST, free_ports
 from tests.conftest import Command, error_line
 from tests.redis.processes import connected, gateway, readiness
 from tests.support.certs import Certs
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
 
@@ -105,6 +106,24 @@ def test_a_gateway_that_cannot_answer_ping_is_not_ready(cluster: LocalCluster) -
             assert "does not answer PING" in readiness(metrics_port)
         while readiness(metrics_port) != "ready":
             pass
+
+
+def test_a_gateway_stays_ready_and_counts_its_waiting_commands_while_all_nodes_hang() -> None:
+    (probe,) = free_ports(HOST, 1)
+    with LocalCluster(nodes=1, partitions=1) as cluster:
+        flags = f"--endpoints={cluster.endpoints}", f"--listen={HOST}:0", "--timeout=1"
+        with (
+            gateway(*flags, f"--metrics-listen={HOST}:{probe}") as (_, port),
+            connected(port) as redis,
+        ):
+            assert redis("SET a 1") == "+OK"
+            cluster.pause("n1")
+            redis.file.write(b"INCR a\r\n")
+            redis.file.flush()
+            block_until(lambda: "stalled_connections 1" in readiness(probe, path="metrics"))
+            assert readiness(probe) == "ready"
+            cluster.resume("n1")
+            assert redis.next() == ":2"
 
 
 def test_sigterm_ends_blocked_commands_and_exits_with_0(cluster: LocalCluster) -> None:

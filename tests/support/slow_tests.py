@@ -35,7 +35,7 @@ NEED_LARGE_PACKAGES = frozenset(
         "http/test_unsent_body.py",
         "http/test_users.py",
         "process/test_traces.py",
-        "redis/libraries/test_busy_celery.py",
+        "redis/libraries/test_busy_workers.py",
         "redis/libraries/test_client_caches.py",
         "redis/libraries/test_django_and_celery.py",
         "redis/libraries/test_idle_workers.py",

@@ -4,7 +4,7 @@ import os
 import secrets
 
 REDIS_URL = os.environ.get("REDIS_URL", "redis://127.0.0.1:6379")
-# Longer than twice the gateway's --timeout, so that the client waits for a failover to end.
+# As with Redis, this limits how long a request waits in an outage.
 SOCKET_TIMEOUT_S = 150
 
 SECRET_KEY = os.environ.get("SECRET_KEY") or secrets.token_urlsafe()

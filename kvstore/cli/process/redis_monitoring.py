@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing
 from typing import Final
 
-from kvstore.errors import ClusterReplaced, KVStoreError
+from kvstore.errors import ClusterReplaced
 from kvstore.redis.server.gateway import RedisGateway
 from kvstore.system.exposition import MetricKind, MetricValue, metric_lines
 from kvstore.system.histogram import Histogram
@@ -16,6 +16,7 @@ from kvstore.system.histogram import Histogram
 METRICS: Final = {
     "connections": "Open connections.",
     "blocked_connections": "Connections that wait in a blocking command.",
+    "stalled_connections": "Connections whose command has waited for longer than --timeout.",
     "connections_total": "Connections that were opened.",
     "rejected_connections_total": "Connections that were refused because of --connections-max.",
     "dropped_connections_total": "Connections that were closed because of an error or a limit.",
@@ -27,6 +28,8 @@ METRICS: Final = {
 }
 """The gateway's metrics. Each name begins with `kvstore_redis_`."""
 _PING_S: Final = 5.0
+_LOOK_S: Final = 0.2
+"""How long a probe waits to learn whether the cluster has been replaced."""
 _ANY_ADDRESS: Final = ("0.0.0.0", "::")  # noqa: S104 - `bind` makes both accept IPv4
 
 
@@ -40,6 +43,7 @@ class GatewayMonitor:
         self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if has_tls else None
         if self._tls:  # the certificate need not name this address, and the probe sends no secret
             self._tls.check_hostname, self._tls.verify_mode = False, ssl.CERT_NONE
+        self._lookout: asyncio.Task[None] | None = None
         self._durations = Histogram()
         gateway.shared.statistics.observe = self._durations.observe
 
@@ -52,15 +56,17 @@ class GatewayMonitor:
         return ""
 
     async def outage_reason(self) -> str:
-        """Returns why the gateway is not ready; empty if it is."""
+        """Returns why the gateway is not ready; empty if it is.
+
+        An outage is no reason: a load balancer would close the sessions that wait for its end.
+        """
         if not self._gateway.is_listening:
             return "starting"
+        if self._lookout is None or self._lookout.done():
+            self._lookout = asyncio.create_task(self._gateway.shared.users.look_for_cluster())
+        await asyncio.wait([self._lookout], timeout=_LOOK_S)
         if reason := self.restart_reason():
             return reason
-        try:
-            await self._gateway.shared.users.check_cluster_responds()
-        except KVStoreError as problem:
-            return f"the cluster does not answer: {problem}"
         try:
             reply = await asyncio.wait_for(self._ping(), _PING_S)
         except OSError as problem:
@@ -85,6 +91,7 @@ class GatewayMonitor:
         gauge, counter = MetricKind.GAUGE, MetricKind.COUNTER
         yield from _metric_lines("connections", gauge, len(shared.sessions))
         yield from _metric_lines("blocked_connections", gauge, shared.blocked_connections)
+        yield from _metric_lines("stalled_connections", gauge, self._gateway.stalled_connections)
         yield from _metric_lines("connections_total", counter, statistics.connections)
         yield from _metric_lines(
             "rejected_connections_total", counter, statistics.rejected_connections

@@ -11,7 +11,7 @@ from enum import Enum, auto, unique
 from random import Random
 from typing import Final
 
-from kvstore.cluster.errors import RAISE_LIMIT
+from kvstore.cluster.errors import RAISE_LIMIT, SHORT_OF_SPACE, TAKES_NO_WRITES
 from kvstore.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -97,7 +97,8 @@ class AttemptFailure:
         if self.verdict is RetryVerdict.REFUSED:
             return Unavailable(f"{self.detail}; nothing was applied")
         kind = ResourceExhausted if self.verdict is RetryVerdict.OVERLOADED else Unavailable
-        return kind(f"{self.detail}; tried until the deadline, nothing was applied")
+        tried = "" if names_a_full_disk(self.detail) else "tried until the deadline, "
+        return kind(f"{self.detail}; {tried}nothing was applied")
 
 
 _FINAL: Final = (
@@ -121,6 +122,11 @@ _AUTH_VERDICTS: Final = {
     PERMISSION_DENIED_REASON: RetryVerdict.DENIED,
 }
 """The verdict for each reason that a node gives for denying access."""
+
+
+def names_a_full_disk(detail: str) -> bool:
+    """Returns whether a node's reason to refuse a write is a disk that its operator must mend."""
+    return SHORT_OF_SPACE in detail or TAKES_NO_WRITES in detail
 
 
 def _invalid_argument(detail: str) -> InvalidArgument:

@@ -82,6 +82,14 @@ class CommandCall:
         keys = self.command.keys
         return self.arguments[keys] if isinstance(keys, slice) else keys(self.arguments)
 
+    @property
+    def uses_all_keys(self) -> bool:
+        """Whether the command lists, counts or deletes the keys of a whole database."""
+        flags = self.command.flags
+        return CommandFlag.ALONE in flags and bool(
+            flags & (CommandFlag.READONLY | CommandFlag.WRITE)
+        )
+
     async def run(self, txn: RedisTransaction) -> Reply:
         """Runs the command. If it raises RedisError, undoes its writes and returns the error."""
         savepoint = txn.buffer.savepoint()

@@ -18,7 +18,7 @@ from importlib.util import find_spec
 from typing import Any, Final, Self
 from weakref import WeakKeyDictionary
 
-from kvstore import AsyncClient
+from kvstore import AsyncClient, ResourceExhausted
 from kvstore.redis.core.replies import LimitExceeded, RedisError
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.scripting import limits, messages
@@ -186,7 +186,7 @@ class ScriptWorkerPool:
         except TimeoutError:
             if not waiting.expired():
                 raise
-            raise LimitExceeded("TRYAGAIN all of this gateway's script workers are busy") from None
+            raise ResourceExhausted("all of this gateway's script workers are busy") from None
 
     async def _take_or_start_worker(self) -> ScriptWorker:
         while self._idle:

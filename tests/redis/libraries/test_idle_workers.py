@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -60,6 +60,25 @@ def start(stack: ExitStack, folder: Path, *command: str) -> None:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
+
+
+def start_balancer(stack: ExitStack, folder: Path, first: Sequence[int], second: Sequence[int]):
+    """Starts the manual's HAProxy for two gateways, each given as its port and that of its probes.
+    Returns the balancer's port."""
+    (front,) = free_ports(HOST, 1)
+    (settings,) = re.findall(r"```haproxy\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    for printed, local in {
+        "10.0.0.10:6379": f"{HOST}:{front}",
+        "10.0.0.11:6379 port 7013": f"{HOST}:{first[0]} port {first[1]}",
+        "10.0.0.12:6379 port 7013": f"{HOST}:{second[0]} port {second[1]}",
+    }.items():
+        assert printed in settings
+        settings = settings.replace(printed, local)
+    (folder / "haproxy.cfg").write_text(settings)
+    start(stack, folder, HAPROXY, "-db", "-f", "haproxy.cfg")
+    with redis.Redis(HOST, front, retry=Retry(ConstantBackoff(0.2), 300)) as client:
+        client.ping()
+    return front
 
 
 def start_idle_workers(stack: ExitStack, folder: Path, port: int) -> None:
@@ -130,7 +149,7 @@ def test_workers_outlive_an_overload(stack: ExitStack, tmp_path: Path) -> None:
     with all_throttled(cluster, 0.1):
         results = asyncio.run(flood(port, 40))
     assert any(isinstance(each, list) for each in results)
-    assert any("overloaded" in str(each) for each in results)
+    assert not any(isinstance(each, redis.ResponseError) for each in results)
     run_a_job_each(tmp_path / "after", port, within_s=90)
 
 
@@ -138,23 +157,14 @@ def test_workers_outlive_an_overload(stack: ExitStack, tmp_path: Path) -> None:
 def test_the_manuals_balancer_moves_workers_off_a_silent_gateway(
     stack: ExitStack, tmp_path: Path, cluster: LocalCluster
 ) -> None:
-    front, first, first_probe, second, second_probe = free_ports(HOST, 5)
-    (settings,) = re.findall(r"```haproxy\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    for printed, local in {
-        "10.0.0.10:6379": f"{HOST}:{front}",
-        "10.0.0.11:6379 port 7013": f"{HOST}:{first} port {first_probe}",
-        "10.0.0.12:6379 port 7013": f"{HOST}:{second} port {second_probe}",
-    }.items():
-        assert printed in settings
-        settings = settings.replace(printed, local)
-    (tmp_path / "haproxy.cfg").write_text(settings)
+    first, first_probe, second, second_probe = free_ports(HOST, 4)
 
     def start_gateway(port: int, probe: int) -> subprocess.Popen[str]:
         flags = f"--listen={HOST}:{port}", f"--metrics-listen={HOST}:{probe}", "--prefix=idle/"
         return stack.enter_context(gateway(f"--endpoints={cluster.endpoints}", *flags))[0]
 
     used = start_gateway(first, first_probe)
-    start(stack, tmp_path, HAPROXY, "-db", "-f", "haproxy.cfg")
+    front = start_balancer(stack, tmp_path, (first, first_probe), (second, second_probe))
     start_idle_workers(stack, tmp_path, front)
     start_gateway(second, second_probe)
     used.send_signal(signal.SIGSTOP)  # like a vanished machine, it neither answers nor closes

@@ -104,18 +104,19 @@ async def test_other_clients_are_served_until_script_kill_stops_a_loop(
 
 
 @pytest.mark.usefixtures("without_time_limits")
-async def test_a_script_is_refused_if_no_worker_becomes_free(
+async def test_a_script_waits_until_a_worker_becomes_free(
     gateway: RedisGateway, peer: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "WORKERS_PER_USER_MAX", 1)
     monkeypatch.setattr(limits, "WAIT_S_MAX", 0.01)
-    other = Peer(gateway)
-    replies = [asyncio.ensure_future(each("EVAL", ENDLESS_LOOP, 0)) for each in (peer, other)]
-    assert (await next(asyncio.as_completed(replies))).startswith("-TRYAGAIN all of this gateway")
-    killer = Peer(gateway)
+    other, killer = Peer(gateway), Peer(gateway)
+    peer.send("EVAL", ENDLESS_LOOP, 0)
+    await asyncio.sleep(0.1)
+    other.send("EVAL", "return 7", 0)
+    assert await other.received() == []
     while await killer("SCRIPT KILL") != "OK":
         await asyncio.sleep(0.02)
-    await asyncio.gather(*replies)
+    assert await other.reply() == 7
 
 
 async def test_scripts_reach_neither_files_nor_python(peer: Peer, tmp_path: Path) -> None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from structlog.testing import capture_logs
 
-from kvstore import TransactionConflict
+from kvstore import OutcomeUnknown, TransactionConflict, Unavailable
+from kvstore.redis.server.gateway import RedisGateway
 from tests.redis.memory import MemoryClient, MemoryTransaction
 from tests.redis.server.conftest import Peer
 from tests.redis.server.test_read_only_waits import POPS
@@ -22,18 +24,75 @@ async def outage(peer: Peer, kv: MemoryClient) -> None:
     kv.is_down = True
 
 
-@pytest.mark.parametrize(("command", "reply"), [*POPS, READ])
-async def test_a_blocking_command_waits_until_its_timeout_or_the_end_of_the_outage(
-    peer: Peer, kv: MemoryClient, command: str, reply: object
+@pytest.mark.parametrize(
+    ("commands", "replies"),
+    [
+        *(([command.format(s=2)], [reply]) for command, reply in (*POPS, READ)),
+        (["BLPOP empty 2"], [None]),
+        (["XREAD BLOCK 1 STREAMS log $"], [None]),
+        (["GET a"], [None]),
+        (["SET a 1"], ["OK"]),
+        (["LPOP list"], [b"a"]),
+        (["INCR a", "SELECT 1", "INCR a", "INCR a"], [1, "OK", 1, 2]),
+        (["WATCH a", "MULTI", "INCR a", "EXEC"], ["OK", "OK", "QUEUED", [1]]),
+        (["DBSIZE", "FLUSHALL", "KEYS *"], [3, "OK", []]),
+        (["SUBSCRIBE news"], [[b"subscribe", b"news", 1]]),
+        (["PUBLISH news hello"], [0]),
+    ],
+    ids=lambda each: str(each[0]),
+)
+async def test_a_command_waits_for_the_end_of_the_outage(
+    gateway: RedisGateway, peer: Peer, kv: MemoryClient, commands: list[str], replies: list
 ) -> None:
-    clock = asyncio.get_running_loop().time
-    began_s = clock()
-    assert await peer(command.format(s=20)) is None
-    assert clock() - began_s == pytest.approx(20, abs=0.1)
-    peer.send(command.format(s=90))
-    await asyncio.sleep(60)
+    for command in commands:
+        peer.send(command)
+    await asyncio.sleep(600)
+    assert await peer.received() == []
     kv.is_down = False
-    assert await peer.reply() == reply
+    async with asyncio.timeout(10):
+        assert [await peer.reply() for _ in commands] == replies
+    assert (peer.is_closed, gateway.stalled_connections) == (False, 0)
+
+
+async def test_an_operator_learns_that_commands_wait_and_why(
+    gateway: RedisGateway, peer: Peer
+) -> None:
+    with capture_logs() as logs:
+        peer.send("GET a")
+        Peer(gateway).send("INCR a")
+        await asyncio.sleep(600)
+    assert gateway.stalled_connections == 2
+    assert [x["reason"] for x in logs if x["event"] == "commands are waiting"] == ["no majority"]
+
+
+async def test_a_flush_that_has_begun_goes_on_after_the_outage(
+    peer: Peer, kv: MemoryClient
+) -> None:
+    kv.is_down, kv.failures = False, [OutcomeUnknown("late"), Unavailable("no majority")]
+    assert await peer("FLUSHALL") == "OK"
+    assert await peer("DBSIZE") == 0
+
+
+async def test_clients_that_time_out_and_return_leave_nothing_behind(
+    gateway: RedisGateway, kv: MemoryClient
+) -> None:
+    async def time_out_and_return(command: str) -> None:
+        while kv.is_down:
+            (client := Peer(gateway)).send(command)
+            await asyncio.sleep(1)
+            client.close()
+
+    commands = ["GET a", "SET a 1", "INCR n", "BLPOP list 0", "SUBSCRIBE news", "FLUSHDB"] * 3
+    clients = asyncio.gather(*map(time_out_and_return, commands))
+    sizes = []
+    for _ in range(3):
+        await asyncio.sleep(60)
+        sizes.append(max(len(gateway.shared.sessions), len(asyncio.all_tasks()) / 2))
+    kv.is_down = False
+    await clients
+    await asyncio.sleep(10)
+    assert max(sizes) < 12 * len(commands)
+    assert (len(gateway.shared.sessions), gateway.shared.orphans.by_name) == (1, {})
 
 
 async def test_a_client_that_leaves_during_the_outage_pops_nothing(
@@ -49,33 +108,9 @@ async def test_a_client_that_leaves_during_the_outage_pops_nothing(
     assert kv.records[b"redis/0/list"] == stored
 
 
-@pytest.mark.parametrize(
-    "commands",
-    [
-        ["GET a"],
-        ["LPOP list"],
-        ["MULTI", "BLPOP list 0", "INCR a", "EXEC"],
-        ["XREAD BLOCK 0 STREAMS log $"],
-        ["XREAD STREAMS log 0"],
-        ["XREADGROUP GROUP g c BLOCK 0 STREAMS log 0"],
-    ],
-)
-async def test_other_commands_get_the_reply_of_a_restarting_redis(
-    peer: Peer, commands: list[str]
-) -> None:
-    assert (await peer.pipeline(*commands))[-1] == "-LOADING TRYAGAIN no majority"
-
-
-async def test_a_pipeline_gets_no_reply_that_makes_libraries_resend_it(peer: Peer) -> None:
-    replies = await peer.pipeline("INCR a", "SELECT 1", "INCR a")
-    assert replies == ["-TRYAGAIN no majority", "OK", "-TRYAGAIN no majority"]
-
-
-@pytest.mark.parametrize(
-    ("command", "start"), [("BLMOVE list other LEFT LEFT 0", "b'b'"), ("LPOP list", "-LOADING")]
-)
-async def test_a_single_conflict_at_the_end_of_an_outage_counts_as_part_of_the_outage(
-    peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch, command: str, start: str
+@pytest.mark.parametrize("command", ["BLMOVE list other LEFT LEFT 0", "LPOP list"])
+async def test_a_conflict_at_the_end_of_an_outage_is_retried(
+    peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     async def conflict_late(_txn: MemoryTransaction, **_options: object) -> None:
         monkeypatch.undo()
@@ -86,25 +121,17 @@ async def test_a_single_conflict_at_the_end_of_an_outage_counts_as_part_of_the_o
     assert await peer("LPOP list") == b"a"
     await asyncio.sleep(2)
     monkeypatch.setattr(MemoryTransaction, "commit", conflict_late)
-    assert str(await peer(command)).startswith(start)
+    assert await peer(command) == b"b"
 
 
-async def test_the_delayed_end_of_a_pipeline_does_not_make_libraries_resend_it(
+async def test_a_client_that_has_ended_its_input_gets_an_error_and_nothing_overtakes_that(
     peer: Peer, kv: MemoryClient
 ) -> None:
+    for command in ("INCR a", "SELECT 1", "INCR a"):
+        peer.send(command)
+    peer.protocol.eof_received()
+    await asyncio.sleep(4)
     kv.is_down = False
-    assert await peer.pipeline("INCR a", "INCR a") == [1, 2]
-    kv.is_down = True
-    assert await peer("GET a") == "-TRYAGAIN no majority"
-    assert await peer("GET a") == "-LOADING TRYAGAIN no majority"
-
-
-async def test_a_command_right_after_a_write_may_be_the_rest_of_a_pipeline(
-    peer: Peer, kv: MemoryClient
-) -> None:
-    kv.is_down = False
-    assert await peer("INCR a") == 1
-    kv.is_down = True
-    assert await peer("GET a") == "-TRYAGAIN no majority"
-    await asyncio.sleep(2)
-    assert await peer("GET a") == "-LOADING TRYAGAIN no majority"
+    assert await peer.reply() == "-TRYAGAIN no majority"
+    assert (await peer.received(), peer.is_closed) == ([], True)
+    assert not [key for key in kv.records if key.endswith(b"/a")]

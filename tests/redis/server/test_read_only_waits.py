@@ -32,23 +32,24 @@ async def read_only(peer: Peer, kv: MemoryClient) -> None:
 
 
 @pytest.mark.parametrize(("pop", "reply"), POPS)
-async def test_a_pop_waits_until_its_timeout_or_until_it_may_write(
+async def test_a_pop_waits_until_it_may_write_instead_of_calling_its_keys_empty(
     peer: Peer, kv: MemoryClient, pop: str, reply: object
 ) -> None:
-    clock = asyncio.get_running_loop().time
-    began_s = clock()
-    assert await peer(pop.format(s=2)) is None
-    assert clock() - began_s == pytest.approx(2, abs=0.1)
-    peer.send(pop.format(s=9))
+    assert await peer("BLPOP empty 2") is None
+    peer.send(pop.format(s=2))
+    await asyncio.sleep(9)
     assert await peer.received() == []
     kv.failures.clear()
     assert await peer.received() == [reply]
 
 
 async def test_a_pop_is_retried_although_its_key_was_watched_already(
-    peer: Peer, kv: MemoryClient
+    gateway: RedisGateway, peer: Peer, kv: MemoryClient
 ) -> None:
-    assert await peer("BLPOP list 0.01") is None
+    leaver = Peer(gateway)
+    leaver.send("BLPOP list 0")
+    await asyncio.sleep(0.1)
+    leaver.close()
     await asyncio.sleep(0.3)
     peer.send("BLPOP list 0")
     assert await peer.received() == []

@@ -58,7 +58,7 @@ def change_before_each_commit(kv: Any, monkeypatch: pytest.MonkeyPatch, key: byt
 # --- deadlines and conflicts
 
 
-async def test_commands_that_wait_for_a_key_end_within_two_timeouts(
+async def test_the_commands_of_clients_that_have_left_end_within_two_timeouts(
     gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     async def unavailable(*_keys: Any, **_options: Any) -> None:
@@ -67,10 +67,12 @@ async def test_commands_that_wait_for_a_key_end_within_two_timeouts(
 
     await peer("PING")
     kv.get_many_records = unavailable
-    began_s, request = now_s(), ["MULTI", *["RPUSH jobs a"] * 200, "EXEC"]
-    replies = await asyncio.gather(*(Peer(gateway).pipeline(*request) for _ in range(6)))
-    assert {each[-1][:17] for each in replies} == {"-LOADING TRYAGAIN"}
-    assert now_s() - began_s <= 10
+    for leaver in [Peer(gateway) for _ in range(6)]:
+        for request in ("MULTI", *["RPUSH jobs a"] * 200, "EXEC"):
+            leaver.send(request)
+        leaver.close()
+    await asyncio.sleep(2 * 5.5)
+    assert len(gateway.shared.sessions) == 1
 
 
 async def test_a_command_that_keeps_conflicting_holds_up_no_command_on_its_other_keys(
@@ -83,10 +85,13 @@ async def test_a_command_that_keeps_conflicting_holds_up_no_command_on_its_other
     await asyncio.sleep(0)
     assert [await peer("INCR a") for _ in range(3)] == [1, 2, 3]
     assert now_s() - began_s < 0.1
-    assert (await unlucky)[-1].startswith("-TRYAGAIN")
+    await asyncio.sleep(20)
+    assert not unlucky.done()
+    monkeypatch.undo()
+    assert (await unlucky)[-1][1] == 4
 
 
-async def test_a_partition_without_a_leader_fails_only_the_commands_that_need_it(
+async def test_a_partition_without_a_leader_delays_only_the_commands_that_need_it(
     gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
     read = kv.get_many_records
@@ -99,8 +104,11 @@ async def test_a_partition_without_a_leader_fails_only_the_commands_that_need_it
 
     await peer("PING")
     kv.get_many_records = read_or_time_out
-    replies = await asyncio.gather(Peer(gateway)("RENAME a away"), Peer(gateway)("INCR a"))
-    assert replies == ["-LOADING TRYAGAIN no leader", 1]
+    peer.send("RENAME a away")
+    assert [await Peer(gateway)("INCR a") for _ in range(3)] == [1, 2, 3]
+    assert await peer.received() == []
+    kv.get_many_records = read
+    assert await peer.reply() == "OK"
 
 
 @pytest.mark.parametrize("keys", [2, 5000])
@@ -322,11 +330,15 @@ async def test_a_page_that_changes_and_changes_back_is_not_reported_as_damaged(
     assert await peer("LSET list 8 mine") == "OK"
 
 
-async def test_in_an_outage_only_the_first_write_skips_its_read(peer: Peer, kv: Any) -> None:
+async def test_in_an_outage_only_the_first_write_skips_its_read(
+    gateway: RedisGateway, peer: Peer, kv: Any
+) -> None:
     await peer("MSET a 1 b 1")
     kv.failures = [OutcomeUnknown("late")] * 2
     kv.get_many_records = AsyncMock(side_effect=Unavailable("no leader"))
-    assert [(await peer("INCR", key)).split()[0] for key in "ab"] == ["-UNKNOWN", "-TRYAGAIN"]
+    assert (await peer("INCR a")).startswith("-UNKNOWN")
+    (other := Peer(gateway)).send("INCR b")
+    assert (await other.received(), len(kv.failures)) == ([], 1)
 
 
 async def test_gateways_that_alternate_on_keys_stop_predicting(

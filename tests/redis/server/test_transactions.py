@@ -8,7 +8,15 @@ from typing import Any
 
 import pytest
 
-from kvstore import InvalidArgument, OutcomeUnknown, TransactionConflict, Unavailable
+from kvstore import (
+    InvalidArgument,
+    OutcomeUnknown,
+    PermissionDenied,
+    ReadOnly,
+    ResourceExhausted,
+    SessionExpired,
+    TransactionConflict,
+)
 from kvstore.redis.server.attempt import Attempt
 from kvstore.redis.server.gateway import RedisGateway
 from tests.redis.server.conftest import Peer
@@ -219,11 +227,10 @@ async def test_a_late_command_gets_no_read_from_before_its_arrival(
     assert (await Peer(gateway)("STRLEN a"), await peer.reply()) == (3, 0)
 
 
-async def test_a_command_that_outlasts_the_timeout_is_not_committed(peer: Peer, kv: Any) -> None:
+async def test_a_command_may_take_longer_than_the_timeout(peer: Peer, kv: Any) -> None:
     await peer("PING")
-    kv.latency_s = 6
-    assert (await peer("INCR a")).startswith("-LOADING TRYAGAIN")
-    assert not kv.records
+    kv.latency_s = 4
+    assert [await peer("INCR a"), await peer("RENAME a b")] == [1, "OK"]
 
 
 async def test_a_command_that_the_cluster_refuses_fails_alone(
@@ -290,20 +297,30 @@ async def test_gateways_take_turns_on_a_busy_key(
     assert await peers[0]("GET a") == b"600"
 
 
+FULL_DISK = "n1 is short of space: 0 bytes are free"
+
+
 @pytest.mark.parametrize("request_", ["SET a 1", "INCR a"])
 @pytest.mark.parametrize(
-    ("failure", "reply"),
+    ("failure", "reply", "is_last"),
     [
-        (Unavailable("no leader"), "-LOADING TRYAGAIN no leader"),
-        (OutcomeUnknown("late"), "-UNKNOWN the command may or may not have taken effect: late"),
+        (ResourceExhausted(FULL_DISK), f"-TRYAGAIN {FULL_DISK}", False),
+        (ReadOnly("restoring"), "-READONLY restoring", False),
+        (PermissionDenied("no role"), "-NOPERM no role", False),
+        (
+            SessionExpired("late"),
+            "-UNKNOWN the command may or may not have taken effect: late",
+            True,
+        ),
     ],
 )
-async def test_an_error_reports_whether_the_write_may_have_happened(
-    peer: Peer, kv: Any, request_: str, failure: Exception, reply: str
+async def test_an_error_that_waiting_cannot_cure_says_whether_the_write_may_have_happened(
+    peer: Peer, kv: Any, request_: str, failure: Exception, reply: str, is_last: bool
 ) -> None:
     kv.failures = [failure]
     assert await peer(request_) == reply
-    assert await peer("GET a") is None
+    peer.send("GET a")
+    assert (await peer.received(), peer.is_closed) == ([] if is_last else [None], is_last)
 
 
 async def test_writes_with_an_unknown_outcome_are_never_repeated(
@@ -318,9 +335,16 @@ async def test_writes_with_an_unknown_outcome_are_never_repeated(
     assert not kv.records
 
 
-async def test_endless_conflicts_end_with_tryagain(peer: Peer, kv: Any) -> None:
-    kv.failures = [TransactionConflict("held")] * 10_000
-    assert (await peer("INCR a")).startswith("-TRYAGAIN")
+@pytest.mark.parametrize("failure", [TransactionConflict("held"), ResourceExhausted("full queue")])
+async def test_a_command_outlasts_conflicts_and_full_queues(
+    peer: Peer, kv: Any, failure: Exception
+) -> None:
+    kv.failures = [failure] * 10_000
+    peer.send("INCR a")
+    await asyncio.sleep(11)
+    assert await peer.received() == []
+    kv.failures.clear()
+    assert await peer.reply() == 1
 
 
 @pytest.mark.usefixtures("without_collections")

@@ -46,6 +46,15 @@ def power_failure(stage, _gateway, _node):
         node.start()
 
 
+def stalled_disks(stage, _gateway, node):
+    """Reads go on, and writes stay in doubt in the log of `node`."""
+    for each in stage.others(node):
+        each.disk_speed.hangs = 1
+    yield
+    for each in stage.others(node):
+        each.disk_speed.hangs = 0
+
+
 def _cut(stage, links):
     for link in links:
         stage.cluster.network.cut(*link)
@@ -57,5 +66,6 @@ def _cut(stage, links):
 FAULTS = (
     *(no_fault,) * 4,
     *(killed_gateway, lost_requests, lost_responses) * 2,
+    *(stalled_disks,) * 2,
     *(isolated_node, killed_node, paused_node, power_failure),
 )

@@ -23,7 +23,6 @@ from tests.simulation.gateways.workload import THEMES, RecordedClient, Workload
 from tests.simulation.races.serial_order import Step, check_serial_order, sees
 
 TIMEOUT_S = 1.0
-CLIENTS_PER_GATEWAY = 3
 _LATE_RESOLVES = {"_BATCH_RESOLVES_ABOVE": 0, "_RESOLVE_EVERY_S": 0.05}
 _FINAL_READS = ("GET a", "LRANGE a 0 -1", "HVALS a", "SUNION a", "ZRANGE a 0 -1", "PTTL a")
 
@@ -82,7 +81,11 @@ class Round:
         recorder = self._witness.subscribe(self._pattern)
         self._subscribers.append((self._witness, recorder, 0.0))
         workers = self._block_workers(random.choice(self._gateways))
-        clients = [self._client(each) for each in self._gateways * CLIENTS_PER_GATEWAY]
+        clients = [
+            self._client(gateway, patience_s)
+            for gateway in self._gateways
+            for patience_s in (None, None, random.choice((0.3, 0.9, 1.1)) * TIMEOUT_S)
+        ]
         tasks = {
             each.gateway.program.start(self._workload.run(each, lambda: is_over)): each.gateway
             for each in clients
@@ -107,9 +110,9 @@ class Round:
         messages = [f"message {n}: {each}" for n, each in enumerate(self._model.messages, 1)]
         return [*map(str, steps), *messages]
 
-    def _client(self, gateway):
+    def _client(self, gateway, patience_s=None):
         place = ("near", "far", "witness")[[*self._gateways, self._witness].index(gateway)]
-        self._clients.append(RecordedClient(f"{place}{len(self._clients)}", gateway))
+        self._clients.append(RecordedClient(f"{place}{len(self._clients)}", gateway, patience_s))
         return self._clients[-1]
 
     def _subscribe(self, gateway):
@@ -171,10 +174,9 @@ class Round:
     def _judge(self, recorder):
         model, now_s = self._model, self._cluster.now_s
         model.messages = recorder.messages()
-        subscribed_s = max(each.arrivals[0][0] for each in self._open_subscribers())
         for client in self._clients:
             assert not client.connection.is_closed
-            self._steps += client.steps(model, subscribed_s)
+            self._steps += client.steps(model)
         for gateway, connection, start_s in self._subscribers:
             if connection.arrivals:
                 received, is_open = connection.messages(), connection in self._open_subscribers()

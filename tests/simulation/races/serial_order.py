@@ -29,6 +29,8 @@ class Step:
     effect: Effect
     after: Step | None = None
     """A step that precedes this one although their times overlap, as in a pipeline."""
+    unless_before: Step | None = None
+    """If given, this step precedes that one or never takes effect. It needs the same end."""
 
     def __str__(self) -> str:
         end = "?" if self.end_s == inf else f"{self.end_s:.4f}"
@@ -92,7 +94,12 @@ class _Search:
 
 def _ready(left: tuple[Step, ...]) -> Iterator[Step]:
     first_end_s = left[0].end_s
-    return (each for each in left if each.start_s <= first_end_s and each.after not in left)
+    held_up = {each.unless_before for each in left}
+    return (
+        each
+        for each in left
+        if each.start_s <= first_end_s and each.after not in left and each not in held_up
+    )
 
 
 def _choices(left: tuple[Step, ...], state: State) -> list[tuple[Step, State]]:
@@ -100,6 +107,8 @@ def _choices(left: tuple[Step, ...], state: State) -> list[tuple[Step, State]]:
     for step in _ready(left):
         if writes := step.effect(state):
             choices.append((step, writes))
-        elif writes is not None and step.end_s < inf:
+        elif writes is not None and step.end_s < inf and step.unless_before is None:
             return [(step, writes)]  # a read that fits now gains nothing by waiting
+        if step.unless_before is not None and step.unless_before.start_s <= left[0].end_s:
+            choices.append((step, {}))
     return choices
