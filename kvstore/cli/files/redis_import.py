@@ -30,7 +30,6 @@ from kvstore.datatools.from_redis.source import RedisSource
 from kvstore.datatools.from_redis.tally import Tally
 from kvstore.datatools.from_redis.target import GatewayTarget
 from kvstore.errors import ConfigurationError, OutcomeUnknown
-from kvstore.redis.core.layout import DATABASES
 
 _STEPS_PER_KEY: Final = 1000
 _FIELD_TTL_FIGURES: Final = ("subexpiry", "keys_with_volatile_items")
@@ -138,7 +137,7 @@ class _Job:
 
     async def _run_databases(self, target: GatewayTarget, filled: list[int]) -> None:
         source, tally, verify = self._source, self.tally, self._mode is Mode.VERIFY
-        chosen = list(filter(self._is_chosen, range(DATABASES)))
+        chosen = list(filter(self._is_chosen, target.store.layout.databases))
         for database in () if verify else chosen:
             await Journal(source, target, database).convert()
         for database in filled:

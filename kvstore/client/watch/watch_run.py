@@ -69,6 +69,8 @@ class WatchRun:
         self._options = options
         self._since = options.since
         self._subscription: FeedSubscription | None = None
+        self._resumed_at: Mapping[int, int] = {}
+        """The revisions of the partitions when the watch resumed from a cursor."""
         self._has_begun: Future[None] = self.loop.create_future()
         self.lost_partitions: Sequence[int] = ()
         """The partitions that a watch which `is_resuming` does not wait for. Set before it runs."""
@@ -106,12 +108,17 @@ class WatchRun:
         since = self._since
         return not self._has_begun.done() and bool(since.revisions) and since.covered is None
 
-    async def catch_up(self) -> None:
+    async def catch_up(self, *, with_start: bool = False) -> None:
         """Waits until the reader has taken all acknowledged changes. Only a majority can tell how
-        far that is, because a node that is cut off goes on answering polls for a while."""
+        far that is, because a node that is cut off goes on answering polls for a while.
+
+        `with_start` waits only for the changes from before the watch has resumed from a cursor.
+        """
         dispatcher, deadline_s = await self._core.begin(self._options.timeout_s)
         feeds = feeds_of(self._core, dispatcher)
-        wanted = await feeds.current_revisions(self.position.revisions, deadline_s)
+        wanted = self._resumed_at
+        if not with_start:
+            wanted = await feeds.current_revisions(self.position.revisions, deadline_s)
         pause_s = CATCH_UP_S
         while any(at < wanted[each] for each, at in self.position.revisions.items()):
             if self.loop.time() >= deadline_s:
@@ -172,7 +179,8 @@ class WatchRun:
         if options.is_from_cursor:
             asked = [each for each in partitions if each not in lost]
             positions = {each: at for each, at in since.revisions.items() if each not in lost}
-            check_not_rolled_back(positions, await feeds.current_revisions(asked, deadline_s))
+            self._resumed_at = await feeds.current_revisions(asked, deadline_s)
+            check_not_rolled_back(positions, self._resumed_at)
         if not since.revisions:
             is_snapshot = since.covered is not None
             subscribe = partial(self._probe if is_snapshot else self._subscribe, feed)

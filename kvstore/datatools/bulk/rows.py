@@ -13,11 +13,18 @@ STATE_KEY_SUFFIX: Final = b".kvstore-mirror"
 """Appended to the prefix, this is the key of a mirror's state in the target."""
 _RESERVED: Final = re.compile(re.escape(STATE_KEY_SUFFIX) + rb"(/\d+)?\Z")
 """Matches state keys, and the numbered keys of stored increments and of fencing."""
+_GATEWAY_STATE: Final = b"{channels}/\xffKV\x00notify-keyspace-events/"
+"""See GATEWAY_STATE in redis/notifications/channels.py."""
 
 
 def is_state_key(key: bytes) -> bool:
-    """Returns whether `key` is reserved for the state of any mirror, and so is not mirrored."""
-    return _RESERVED.search(key) is not None
+    """Returns whether `key` holds the state of a mirror or a gateway, and so is never copied."""
+    return _RESERVED.search(key) is not None or is_gateway_state(key)
+
+
+def is_gateway_state(key: bytes) -> bool:
+    """Returns whether running Redis gateways coordinate through `key`, as to count subscribers."""
+    return _GATEWAY_STATE in key
 
 
 class Row(NamedTuple, Generic[V_co]):

@@ -31,6 +31,7 @@ class KeyKind(Enum):
     MESSAGE = auto()
     """A pub/sub message or a keyspace event. Each put publishes it."""
     MIRROR_STATE = auto()
+    """This includes the keys through which gateways coordinate, which are never copied either."""
     CURSOR = auto()
     PAGE = auto()
     """A part of a Redis collection. It changes either together with the root, or as garbage."""

@@ -20,7 +20,7 @@ from kvstore.datatools.from_redis.spool import Spool
 from kvstore.datatools.from_redis.tally import Tally
 from kvstore.datatools.from_redis.target import GatewayTarget, collection_length
 from kvstore.datatools.from_redis.tasks import for_each, run_all
-from kvstore.redis.core.layout import DATABASES, ValueType, pack_value, unpack_value
+from kvstore.redis.core.layout import ValueType, pack_value, unpack_value
 from kvstore.redis.core.replies import RedisError
 from kvstore.redis.core.store import TTL_MS_MAX, ttl_s
 
@@ -77,9 +77,10 @@ class DatabaseCopier:
         await for_each(self._source.scan(self._database), self._copy_batch, _BATCHES_AT_ONCE)
 
     async def _copy_batch(self, names: list[bytes]) -> None:
-        if self._database >= DATABASES:
+        databases = self._target.store.layout.databases
+        if self._database not in databases:
             for name in names:
-                self._leave_out(name, f"the gateway has only the databases 0 to {DATABASES - 1}")
+                self._leave_out(name, f"the gateway has only the databases 0 to {databases[-1]}")
             self._tally.advance(len(names))
         else:
             await self._copy_keys(names, _ATTEMPTS_MAX)

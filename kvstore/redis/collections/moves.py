@@ -73,7 +73,7 @@ async def _copy_command(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         if option.upper() == b"REPLACE":
             replaces = True
         elif option.upper() == b"DB" and (number := next(options, None)) is not None:
-            database = parse_database(number)
+            database = parse_database(number, txn.store.layout)
         else:
             raise syntax_error()
     if copied := await _copy(txn, arguments[0], database, arguments[1], replaces=replaces):
@@ -83,7 +83,7 @@ async def _copy_command(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
 
 @group.command("MOVE", 3, difference=_COPY_DIFFERENCE)
 async def _move(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
-    key, database = arguments[0], parse_database(arguments[1])
+    key, database = arguments[0], parse_database(arguments[1], txn.store.layout)
     if moved := await _copy(txn, key, database, key, replaces=False):
         txn.delete(key)
         notify(txn, "move_from", key)

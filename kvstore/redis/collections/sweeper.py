@@ -27,7 +27,7 @@ from kvstore import (
     Unauthenticated,
 )
 from kvstore.client import gateway_hooks
-from kvstore.redis.core.layout import DATABASES, ValueType, unpack_value
+from kvstore.redis.core.layout import ValueType, unpack_value
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.core.sweep_plan import CHECKS_PER_HINT, DatabasePlan
 from kvstore.redis.tree import layout
@@ -65,7 +65,7 @@ async def sweep_forever(store: UserStore) -> None:
     plans, refused = store.sweep_plans, set[bytes]()
     for number in itertools.count():
         pause_s, visits_all = 0.0, number % ROUNDS_PER_VISIT == 0
-        for database in (store.key(each, b"") for each in range(DATABASES)):
+        for database in (store.key(each, b"") for each in store.layout.databases):
             plan, rights = plans[database], store.rights
             if not (rights.may_read_all(database) and rights.may_write_all(database)):
                 continue

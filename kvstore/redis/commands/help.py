@@ -43,9 +43,9 @@ _SUBCOMMANDS: Final = {
     "MEMORY": {"USAGE <key> [SAMPLES <count>]": "Estimates the bytes that one replica stores."},
     "OBJECT": {"REFCOUNT <key>": "Returns 1 if the key exists."},
     "PUBSUB": {
-        "CHANNELS [<pattern>]": "Lists the channels that have subscribers on this gateway.",
-        "NUMPAT": "Counts the patterns that have subscribers on this gateway.",
-        "NUMSUB [<channel> ...]": "Counts each channel's subscribers on this gateway.",
+        "CHANNELS [<pattern>]": "Lists the channels that have subscribers.",
+        "NUMPAT": "Counts the patterns that have subscribers.",
+        "NUMSUB [<channel> ...]": "Counts each channel's subscribers.",
         "SHARDCHANNELS [<pattern>]": "As CHANNELS, for shard channels.",
         "SHARDNUMSUB [<channel> ...]": "As NUMSUB, for shard channels.",
     },

@@ -7,7 +7,7 @@ import re
 from fractions import Fraction
 from typing import Final
 
-from kvstore.redis.core.layout import DATABASES
+from kvstore.redis.core.layout import DATABASES, KeyLayout
 from kvstore.redis.core.replies import RedisError
 
 INT_MIN: Final = -(1 << 63)
@@ -42,13 +42,18 @@ def parse_count(data: bytes, error: str = "ERR value is out of range, must be po
     return number
 
 
-def parse_database(data: bytes) -> int:
+def parse_database(data: bytes, layout: KeyLayout) -> int:
     """Parses the number of a database."""
     number = parse_int(data)
     if not -(1 << 31) <= number < 1 << 31:
         raise RedisError("ERR value is out of range, value must between -2147483648 and 2147483647")
     if not 0 <= number < DATABASES:
         raise RedisError("ERR DB index is out of range")
+    if number not in layout.databases:
+        raise RedisError(
+            "ERR DB index is out of range: with a --prefix that ends in a letter or digit, there"
+            f" are 10 databases. Append 1 to the prefix to reach this one as {number - 10}"
+        )
     return number
 
 

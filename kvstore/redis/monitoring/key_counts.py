@@ -13,7 +13,6 @@ from contextlib import aclosing, suppress
 from typing import Any, Final, NamedTuple
 
 from kvstore import KVStoreError, PermissionDenied, Record
-from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.store import UserStore
 
 SMALL_KEYS_MAX: Final = 1000
@@ -153,7 +152,7 @@ class KeyCounts:
     async def _used_databases(self) -> list[int]:
         """Returns the databases that may have keys, with one lookup for each that has."""
         layout, client = self._store.layout, self._store.client
-        ranges = sorted((*layout.key_range(database), database) for database in range(DATABASES))
+        ranges = sorted((*layout.key_range(database), database) for database in layout.databases)
         rights, used = self._store.rights, list[int]()
         if not rights.reads.has_range(ranges[0][0], ranges[-1][1]):
             return sorted(each[2] for each in ranges if rights.reads.has_range(*each[:2]))
@@ -162,7 +161,7 @@ class KeyCounts:
                 scan = client.scan_keys(start=ranges[0][0], end=ranges[-1][1], limit=1)
                 found = [key async for key in scan]
             except PermissionDenied:
-                return list(range(DATABASES))
+                return list(layout.databases)
             if not found:
                 break
             ranges = [each for each in ranges if found[0] < each[1]]

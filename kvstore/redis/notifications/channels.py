@@ -20,6 +20,9 @@ SHARD: Final = MARKER + b"shard/"
 EVENTS: Final = MARKER + b"events/"
 """The start of the name of a KeyspaceEvent. The rest is random, so that writers never conflict."""
 SETTING: Final = MARKER + b"notify-keyspace-events"
+GATEWAY_STATE: Final = SETTING + b"/"
+"""The start of the names under which gateways coordinate, as to count their subscribers. It extends
+SETTING, because no release delivers or accepts a message under such a name."""
 RESERVED: Final = (SHARD, EVENTS, SETTING)
 
 NOTIFICATION_START: Final = b"__key"

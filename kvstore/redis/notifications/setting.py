@@ -20,7 +20,6 @@ import structlog
 
 from kvstore import KVStoreError, PermissionDenied, ReadOnly, Unauthenticated
 from kvstore.client import gateway_hooks
-from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.notifications.channels import EVENTS, SETTING
 
@@ -69,7 +68,9 @@ class NotificationSetting:
         self.is_anonymous = is_anonymous
         store.has_login = not is_anonymous
         self._shared_key = store.layout.channel(SETTING)
-        self._keys = [store.layout.private_channel(each, SETTING) for each in range(DATABASES)]
+        self._keys = [
+            store.layout.private_channel(each, SETTING) for each in store.layout.databases
+        ]
         self._stored: dict[bytes, bytes | None] = {}
         """The values of the keys that the user may read."""
         self._clock = asyncio.get_running_loop().time
@@ -111,7 +112,7 @@ class NotificationSetting:
         refusals = await asyncio.gather(
             *(self._store_own(each, flags, database) for each in before)
         )
-        if len(before) == DATABASES and not any(refusals) and set(before.values()) != {flags}:
+        if len(before) == len(self._keys) and not any(refusals) and set(before.values()) != {flags}:
             key = self._shared_key
             await (client.put(key, flags) if flags else client.delete(key))
         await self.refresh()
@@ -152,7 +153,7 @@ class NotificationSetting:
             public = {n for n, own in owns.items() if own is None and self.is_anonymous}
             notified = [
                 self._published(each, flags.get(each, b""), skipped, is_public=each in public)
-                for each in range(DATABASES)
+                for each in self._store.layout.databases
             ]
             self._store.notified = list(await asyncio.gather(*notified))
             self._stored, self.flags, self._store.public_databases = stored, flags, public
@@ -173,7 +174,7 @@ class NotificationSetting:
             store.rights = rights if probes else store.rights
             return set() if probes else self._refused.copy()
         store.rights = rights
-        events = [layout.private_channel(each, EVENTS) for each in range(DATABASES)]
+        events = [layout.private_channel(each, EVENTS) for each in layout.databases]
         self._refused = {key for key in (self._shared_key, *self._keys) if not rights.may_read(key)}
         self._refused.update(key for key in events if not rights.may_write(key))
         return self._refused.copy()

@@ -14,7 +14,6 @@ from typing import Final
 
 from kvstore import AsyncWatch, KVStoreError, Outcome, PermissionDenied, Unauthenticated
 from kvstore.client import gateway_hooks
-from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.observers import WriteMarks
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.tracking.echoes import Echoes
@@ -140,7 +139,7 @@ class UserTracking:
     def _update_watches(self) -> None:
         """Follows exactly the readable parts of the databases that trackers need."""
         if self.table.prefixes:
-            self._databases.update(range(DATABASES))
+            self._databases.update(self._store.layout.databases)
         wanted: list[KeyRange] = []
         for database in sorted(self._databases):
             wanted += self._store.rights.reads.parts_of(*self._store.layout.key_range(database))

@@ -228,6 +228,15 @@ def test_nodes_and_gateways_are_spread_and_evicted_one_at_a_time(
     assert budget["spec"] == {"maxUnavailable": 1, "selector": spec["selector"]}
 
 
+def test_all_redis_connections_of_a_pod_reach_one_gateway(everything: Manifests) -> None:
+    (service,) = (
+        each
+        for name, each in everything.items()
+        if name.startswith("Service/") and name.endswith("-redis")
+    )
+    assert service["spec"]["sessionAffinity"] == "ClientIP"
+
+
 def test_services_select_only_their_own_pods(everything: Manifests) -> None:
     def selected_by(service: str) -> set[str]:
         selector = everything[f"Service/{service}"]["spec"]["selector"].items()

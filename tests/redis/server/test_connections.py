@@ -244,3 +244,28 @@ async def test_shutdown_replies_to_the_commands_in_flight(kv: Any) -> None:
     assert (await writer.received(), await blocked.received()) == ([1], [None])
     assert all(each.is_closed for each in (writer, blocked, idle))
     assert not kv.watches
+
+
+@pytest.mark.parametrize(("replicas", "replies"), [(1, [0, 0, 0]), (3, [0, 1, 2])])
+async def test_wait_claims_only_replicas_that_exist(
+    peer: Peer, kv: Any, replicas: int, replies: list[int]
+) -> None:
+    kv.replicas = replicas
+    assert await peer.pipeline("WAIT 0 0", "WAIT 1 0", "WAIT 5 10") == replies
+
+
+async def test_the_databases_of_one_prefix_are_not_those_of_a_longer_one(kv: Any) -> None:
+    async with (
+        RedisGateway(lambda _token: kv, GatewaySettings(prefix=b"shop")) as first,
+        RedisGateway(lambda _token: kv, GatewaySettings(prefix=b"shop1")) as second,
+    ):
+        shop, shop1 = Peer(first), Peer(second)
+        await shop1("SET order paid")
+        await shop("SET a 1")
+        for command in "SELECT 10", "MOVE a 10", "COPY a a DB 10":
+            assert (await shop(command)).endswith("Append 1 to the prefix to reach this one as 0")
+        assert await shop("CONFIG GET databases") == [b"databases", b"10"]
+        assert b"db10" not in await shop("INFO keyspace")
+        assert await shop.pipeline("SELECT 9", "FLUSHALL") == ["OK", "OK"]
+        await shop.pipeline("MULTI", "FLUSHALL", "EXEC")
+        assert await shop1.pipeline("KEYS *", "GET order") == [[b"order"], b"paid"]

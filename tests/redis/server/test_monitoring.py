@@ -95,7 +95,7 @@ async def test_expired_keys_are_reported_only_while_they_are_counted(
     assert (await info(peer))["expired_keys"] == "1"
     await asyncio.sleep(expired_keys.IDLE_S)
     assert "expired_keys" not in await info(peer)
-    assert not kv.watches
+    assert not any(each.covers(b"redis/0/a") for each in kv.watches)
 
 
 async def test_expired_keys_are_counted_for_as_long_as_a_tool_polls(

@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 from kvstore import HistoryGone, PermissionDenied
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.notifications import channels, setting
+from kvstore.redis.notifications.channels import GATEWAY_STATE
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
@@ -94,7 +95,7 @@ async def test_notifications_are_off_and_free_by_default(
     await peer("LPUSH b 1")
     kv.advance(1)
     assert await listener.received() == []
-    assert list(kv.records) == [b"redis/0/b"]
+    assert [key for key in kv.records if GATEWAY_STATE not in key] == [b"redis/0/b"]
     assert not watches_expiries(kv)
 
 

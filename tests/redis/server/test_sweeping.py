@@ -218,7 +218,10 @@ async def test_sets_read_no_collection_and_search_the_registry_at_a_limited_rate
         for _ in range(4):
             await filled("SET a 1")
             await asyncio.sleep(sweeper.PAUSE_S)
-    assert (scan.call_count, read) == (scans, [])
+    searches = [
+        each for each in scan.call_args_list if b"{channels}" not in each.kwargs.get("prefix", b"")
+    ]
+    assert (len(searches), read) == (scans, [])
 
 
 @pytest.mark.parametrize("command", ["DEL l40", "SET l40 1"])

@@ -121,8 +121,9 @@ async def test_watching_a_key_again_does_not_forget_its_change(
     ],
 )
 async def test_exec_fails_if_a_watched_key_was_seen_before_it_became_absent_again(
-    peer: Peer, other_gateway: RedisGateway, foreign: str, own: str
+    peer: Peer, other_gateway: RedisGateway, kv: Any, foreign: str, own: str
 ) -> None:
+    kv.history = None  # which would show the change as well
     other = Peer(other_gateway)
     await peer("WATCH a")
     await other(foreign)
@@ -181,7 +182,8 @@ async def test_a_command_joins_a_transaction_until_its_keys_are_read(
     assert kv.commits == 2
 
 
-async def test_a_command_that_joins_overtakes_no_other(gateway: RedisGateway) -> None:
+async def test_a_command_that_joins_overtakes_no_other(gateway: RedisGateway, peer: Peer) -> None:
+    await peer("PING")  # logins that run side by side may end in any order
     requests = ["APPEND a 1", "RENAME a b", "APPEND a 2"]
     assert await asyncio.gather(*(Peer(gateway)(each) for each in requests)) == [1, "OK", 1]
 

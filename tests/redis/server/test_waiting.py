@@ -154,7 +154,7 @@ async def test_messages_reach_all_gateways_in_order(
     near, far = Peer(gateway), Peer(other_gateway)
     assert await near("SUBSCRIBE news") == [b"subscribe", b"news", 1]
     await far("PSUBSCRIBE n*")
-    assert await peer.pipeline("PUBLISH news 1", "PUBLISH nb 2", "PUBLISH news 3") == [1, 0, 1]
+    assert await peer.pipeline("PUBLISH news 1", "PUBLISH nb 2", "PUBLISH news 3") == [2, 1, 2]
     assert await near.received() == [[b"message", b"news", b"1"], [b"message", b"news", b"3"]]
     assert [each[3] for each in await far.received()] == [b"1", b"2", b"3"]
 

@@ -8,7 +8,6 @@ from typing import Final
 from kvstore import Unavailable
 from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.glob import compile_glob
-from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, decode_text, wrong_arity
 from kvstore.redis.hyperloglog.encoding import SPARSE_BYTES_MAX
@@ -25,7 +24,6 @@ _FIXED_SETTINGS: Final = {
     b"appendfsync": b"always",
     b"appendonly": b"yes",
     b"cluster-enabled": b"no",
-    b"databases": b"%d" % DATABASES,
     b"hll-sparse-max-bytes": b"%d" % SPARSE_BYTES_MAX,
     b"maxmemory": b"0",
     b"maxmemory-policy": b"noeviction",
@@ -48,6 +46,10 @@ _IGNORED_SETTINGS: Final = {
 """Redis settings that have no effect here. Most tune how Redis stores small collections."""
 
 
+def _fixed_settings(session: RedisSession) -> dict[bytes, bytes]:
+    return _FIXED_SETTINGS | {b"databases": b"%d" % len(session.user.store.layout.databases)}
+
+
 @group.command("CONFIG GET", -3, keys=NO_KEYS, difference="Has only what clients commonly ask for.")
 async def _config_get(session: RedisSession, patterns: list[bytes]) -> Reply:
     user, ignored = session.user, _IGNORED_SETTINGS | session.user.ignored_settings
@@ -56,7 +58,7 @@ async def _config_get(session: RedisSession, patterns: list[bytes]) -> Reply:
         with suppress(Unavailable):
             await user.store.refresh_value_limit()
     settings = {
-        **_FIXED_SETTINGS,
+        **_fixed_settings(session),
         **ignored,
         **{name.replace(b"listpack", b"ziplist"): value for name, value in ignored.items()},
         b"maxclients": b"%d" % session.shared.connections_max,
@@ -91,7 +93,7 @@ async def _config_set(session: RedisSession, arguments: list[bytes]) -> Reply:
             numbers[name] = parse_count(value)
         elif name in _IGNORED_SETTINGS or name == _SLOW_THRESHOLD:
             numbers[name] = parse_int(value)
-        elif _FIXED_SETTINGS.get(name) != value:
+        elif _fixed_settings(session).get(name) != value:
             raise _refusal(given, "kvstore does not support changing this setting")
     if flags is not None:
         await user.notifications.change(session.database, flags)
