@@ -1,10 +1,14 @@
-"""Keeps a copy of the counts of other gateways, so that PUBLISH needs no further round trip."""
+"""Keeps a copy of the counts of other gateways, for PUBLISH.
+
+The copy lags by the delay of a watch. PUBLISH can rule that out with one read of the leases, and
+does so as long as it is called rarely enough for that to cost no throughput.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final
 
 from kvstore import KVStoreError, Unavailable
@@ -14,6 +18,9 @@ from kvstore.redis.subscribers.stored import CHANNEL, PATTERN, StoredCounts, par
 
 TOPICS_MAX: Final = 1_000_000
 """The most channels and patterns of other gateways that PUBLISH counts."""
+CHECKS_PER_S: Final = 20
+"""So many PUBLISH commands a second make sure that the copy is current."""
+_CATCH_UP_S: Final = 0.5
 _REFUSED_S: Final = 5.0
 
 
@@ -33,15 +40,23 @@ class FollowedCounts:
         self._task: asyncio.Task[None] | None = None
         self._start: asyncio.Future[Unavailable | None] | None = None
         self._refused_until_s = 0.0
+        self._revision = 0
+        """The revision of the newest lease in the copy. A change writes its lease last."""
+        self._has_advanced = asyncio.Event()
+        self._checks_left, self._checks_second = 0, -1
 
     async def follow(self, login: StoredCounts) -> None:
-        """Waits until the copy is loaded, if `login` may load it. Raises Unavailable."""
+        """Brings the copy up to date, or loads it if `login` may. Raises Unavailable."""
+        if self._start is not None and self._start.done():
+            if self._login is not None and self._take_check():
+                await self._catch_up(self._login)
+            return
         if self._start is None:
             if not login.may_read or asyncio.get_running_loop().time() < self._refused_until_s:
                 return
             self._login, self._start = login, asyncio.Future()
             self._task = asyncio.create_task(self._run(login, self._start))
-        if not self._start.done() and (problem := await asyncio.shield(self._start)):
+        if problem := await asyncio.shield(self._start):
             raise problem.with_traceback(None)
 
     def count(self, channel: bytes) -> int:
@@ -64,6 +79,22 @@ class FollowedCounts:
             self._task.cancel()
             await asyncio.wait([self._task])
 
+    def _take_check(self) -> bool:
+        if (second := int(asyncio.get_running_loop().time())) != self._checks_second:
+            self._checks_left, self._checks_second = CHECKS_PER_S, second
+        self._checks_left -= 1
+        return self._checks_left >= 0
+
+    async def _catch_up(self, login: StoredCounts) -> None:
+        """Waits briefly for the subscriptions that any gateway has confirmed so far."""
+        with suppress(TimeoutError, KVStoreError):
+            async with asyncio.timeout(_CATCH_UP_S):
+                leases = login.store.client.scan_records(prefix=login.leases_prefix)
+                newest = max([record.mod_revision async for _key, record in leases], default=0)
+                while self._revision < newest:
+                    self._has_advanced.clear()
+                    await self._has_advanced.wait()
+
     async def _run(self, login: StoredCounts, start: asyncio.Future[Unavailable | None]) -> None:
         client, outage = login.store.client, None
         try:
@@ -72,12 +103,12 @@ class FollowedCounts:
                 return
             # The watch repeats some changes that the scan has seen, and so ends in the same state.
             async with aclosing(watch):
-                async for key, value in client.scan(prefix=login.prefix):
-                    self._note(login, key, value)
+                async for key, record in client.scan_records(prefix=login.prefix):
+                    self._note(login, key, record.value, record.mod_revision)
                 start.set_result(None)
                 while changes := await watch.take():
                     for change in changes:
-                        self._note(login, change.key, change.value)
+                        self._note(login, change.key, change.value, change.revision)
         except Unavailable as problem:
             outage = problem
         except KVStoreError:
@@ -85,20 +116,22 @@ class FollowedCounts:
                 self._pause()
         finally:
             self._owners, self._counts, self._matchers = set(), {}, {}
-            self._login = self._start = None
+            self._login, self._start, self._revision = None, None, 0
             if not start.done():
                 start.set_result(outage)
 
     def _pause(self) -> None:
         self._refused_until_s = asyncio.get_running_loop().time() + _REFUSED_S
 
-    def _note(self, login: StoredCounts, key: bytes, value: bytes | None) -> None:
+    def _note(self, login: StoredCounts, key: bytes, value: bytes | None, revision: int) -> None:
         if key.startswith(login.counts_prefix):
             owner, topic = login.split(key)
             if not owner.startswith(self.gateway):
                 self._note_count(owner, topic, parse_count(value))
         elif key.startswith(login.leases_prefix):
             owner = key.removeprefix(login.leases_prefix)
+            self._revision = max(self._revision, revision)
+            self._has_advanced.set()
             self._owners.discard(owner)
             if (value or b"").startswith(login.lease_start) and not owner.startswith(self.gateway):
                 self._owners.add(owner)

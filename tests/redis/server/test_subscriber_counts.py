@@ -18,7 +18,7 @@ from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.redis.server.limits import SUBSCRIPTIONS_MAX
 from kvstore.redis.subscribers import followed
 from kvstore.redis.subscribers.stored import BATCH_TOPICS
-from tests.redis.memory import MemoryClient
+from tests.redis.memory import MemoryClient, MemoryWatch
 from tests.redis.server.conftest import Peer
 
 REFUSALS = [ReadOnly("a restore runs"), ResourceExhausted(SHORT_OF_SPACE)]
@@ -215,11 +215,27 @@ async def test_counts_from_another_cluster_are_void_and_get_removed(
     assert not saved.keys() & kv.records.keys()
 
 
-async def test_counting_costs_publish_no_round_trip(
+async def test_counting_costs_frequent_publishers_no_round_trip(
     peer: Peer, far: Peer, kv: MemoryClient
 ) -> None:
     await far("SUBSCRIBE news")
-    await peer("PUBLISH news 1")
-    began_s = asyncio.get_running_loop().time()
-    assert await peer("PUBLISH news 2") == 1
-    assert asyncio.get_running_loop().time() - began_s < 2.5 * kv.latency_s  # those of a commit
+    before = kv.round_trips
+    for _ in range(1000):
+        assert await peer("PUBLISH news 1") == 1
+    assert kv.round_trips - before < 1.1 * 2 * 1000  # a commit in memory takes two
+
+
+async def test_publish_counts_a_confirmed_subscriber_although_the_watch_lags(
+    peer: Peer, far: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    take = MemoryWatch.take
+
+    async def take_late(watch: MemoryWatch) -> Any:
+        changes = await take(watch)
+        await asyncio.sleep(0.05)
+        return changes
+
+    monkeypatch.setattr(MemoryWatch, "take", take_late)
+    assert await peer("PUBLISH news 1") == 0
+    await far("PSUBSCRIBE n*")
+    assert await peer("PUBLISH news 1") == 1
