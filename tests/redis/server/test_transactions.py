@@ -103,7 +103,7 @@ async def test_exec_fails_after_a_watched_key_has_changed(
 async def test_watching_a_key_again_does_not_forget_its_change(
     peer: Peer, other_gateway: RedisGateway
 ) -> None:
-    await peer("WATCH a")
+    await peer.pipeline("SET a 0", "WATCH a")
     await Peer(other_gateway)("SET a 1")
     assert (await peer.pipeline("WATCH a b", "MULTI", "INCR b", "EXEC"))[-1] is None
 
