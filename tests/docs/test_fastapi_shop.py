@@ -20,10 +20,10 @@ from kvstore import AsyncClient, Client, Codec, Put
 
 async def main(kv: Client, async_kv: AsyncClient) -> Product:
     products = kv.with_codec(Codec.of(Product))
-    kv.put("k", "new", if_value=kv.get("k"))  # rejected
-    await async_kv.delete("k", if_value=await async_kv.get("k"))  # rejected
-    products.put("k", Product(), if_value=products.get("k"))  # rejected
-    Put("k", "new", if_revision=None)  # rejected
+    kv.put("k", "new", if_value=kv.get("k"))
+    await async_kv.delete("k", if_value=await async_kv.get("k"))
+    products.put("k", Product(), if_value=products.get("k"))
+    Put("k", "new", if_revision=None)
     kv.delete_range(start="log/", end=kv.get("cut-off"))  # rejected
     products.update("k", lambda old: Product(stock=old.stock + 1))  # rejected
     products.put("k", 7)  # rejected

@@ -116,6 +116,6 @@ async def test_a_blocked_command_waits_until_it_may_pop(
     await freeze(kv)
     await kv.put("redis/0/jobs", await kv.get("redis/0/model"), fence=Fence(OWNER, 1))
     assert await waiter.received() == []
-    assert await peer("BLPOP jobs 0.1") is None
+    assert await peer("BLPOP empty 0.1") is None
     await lift_read_only(kv, PREFIX)
     assert await waiter.reply() == [b"jobs", b"restored"]

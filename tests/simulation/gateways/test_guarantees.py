@@ -93,29 +93,42 @@ def test_a_collection_that_changes_just_before_an_outage_is_not_called_damaged(s
     reader.program.release()
     stage.wait(1e-6)
     for _ in faults.lost_requests(stage, reader, None):
-        assert stage.result(reading).startswith("-LOADING TRYAGAIN")
+        stage.wait(3)
+        assert not reading.done()
+    assert stage.result(reading) == "new"
 
 
-def test_a_write_that_got_unknown_may_take_effect_after_the_next_command(stage):
+def test_a_write_that_is_delayed_beyond_the_timeout_takes_effect_before_its_reply(stage):
     gateway = Gateway(stage, timeout_s=1)
     gateway.ask("SET key old")
     links = [stage.cluster.network.link(*each) for each in gateway.outbound]
     for link in links:
         link.added_delay_s = 2.9
-    assert gateway.ask("SET key late").startswith("-UNKNOWN")
+    setting = gateway.start("SET key late")
+    stage.wait(1.5)
     for link in links:
         link.added_delay_s = 0.0
-    assert gateway.ask("GET key") == "old"
-    stage.wait(3)
+    assert stage.result(setting) == "OK"
     assert gateway.ask("GET key") == "late"
+    gateway.ask("SET key next")
+    stage.wait(3)
+    assert gateway.ask("GET key") == "next"
 
 
 @pytest.mark.parametrize("flush", ["FLUSHDB", "FLUSHALL", "SCRIPT FLUSH"])
-def test_a_flush_whose_deletes_may_still_arrive_replies_unknown(stage, flush):
+def test_the_delayed_deletes_of_a_flush_spare_what_is_written_after_its_reply(stage, flush):
     gateway = Gateway(stage, timeout_s=1)
-    gateway.program.run(gateway.program.kv.put_many({"redis/0/key": "", "redis/scripts/0a": ""}))
+    kv, keys = gateway.program.kv, {"redis/0/key": b"", "redis/scripts/0a": b""}
+    gateway.program.run(kv.put_many(keys))
     flushing = start_until(gateway, has_step(OperationKind.DELETE), flush)
-    assert stage.result(flushing).startswith("-UNKNOWN")
+    stage.wait(3)
+    assert not flushing.done()
+    gateway.program.release()
+    assert stage.result(flushing) == "OK"
+    assert gateway.program.run(kv.count(prefix="redis/")) == 1
+    gateway.program.run(kv.put_many(keys))
+    stage.wait(3)
+    assert gateway.program.run(kv.count(prefix="redis/")) == 2
 
 
 def test_a_ttl_stands_still_without_a_leader_and_then_runs_out(stage):

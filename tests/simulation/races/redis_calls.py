@@ -70,5 +70,5 @@ def _result(reply):
         return reply
     if reply.startswith("-UNKNOWN"):
         raise OutcomeUnknown(reply)
-    assert reply.startswith(("-TRYAGAIN", "-LOADING TRYAGAIN")), reply
+    assert reply.startswith("-TRYAGAIN"), reply
     raise Unavailable(reply)
