@@ -334,7 +334,9 @@ IDS = [str(UUID(int=number * 7919)) for number in range(1000)]
 )
 def test_a_reordered_collection_is_compared_in_linear_time(monkeypatch, kind, value):
     compared, loss = [], Comparison.loss
-    monkeypatch.setattr(Comparison, "loss", lambda *args: compared.append(1) or loss(*args))
+    monkeypatch.setattr(
+        Comparison, "loss", lambda *args, **named: compared.append(1) or loss(*args, **named)
+    )
     read_back(kind, value)
     assert len(compared) < 20 * len(value)
 
