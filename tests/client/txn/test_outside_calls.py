@@ -133,6 +133,38 @@ def test_the_function_runs_once_unless_a_key_that_it_writes_has_changed(kind, en
     assert run_program(program, kind, endpoints) == 1
 
 
+async def test_a_write_by_a_task_of_the_function_causes_no_conflict(kv):
+    async def work(txn):
+        await asyncio.gather(kv.get(KEY))
+        calls.extend(await asyncio.gather(kv.increment(KEY)))
+        txn.increment(KEY, 10)
+
+    calls = []
+    await kv.run(work)
+    assert (calls, await kv.get(KEY)) == ([1], b"11")
+
+
+@with_both_clients
+@pytest.mark.parametrize("next_step", ["touch", "get"])
+@pytest.mark.parametrize("before", [None, 100])
+def test_neither_a_touch_nor_a_second_read_hides_a_lost_update(kind, endpoints, next_step, before):
+    async def program(kv, next_step, before):
+        async def withdraw(txn):
+            seen.append(int(await kv.get(KEY) or 0))
+            if len(seen) == 1:
+                await another_client(kv).increment(KEY, 50)
+            await (kv.touch(KEY, 60) if next_step == "touch" else kv.get(KEY))
+            txn.put(KEY, str(seen[-1] - 30))
+
+        seen = []
+        if before:
+            await kv.put(KEY, str(before))
+        await kv.run(withdraw)
+        return int(await kv.get(KEY))
+
+    assert run_program(program, kind, endpoints, next_step, before) == (before or 0) + 50 - 30
+
+
 async def test_the_reads_of_other_tasks_and_clients_are_not_validated(cluster, kv):
     async def work(txn):
         calls.append(await stranger.get(KEY))
