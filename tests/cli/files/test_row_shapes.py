@@ -16,6 +16,8 @@ FIELDS = {"key": "id", "value": "n"}
         pytest.param(" id | n \n----+---\n a  | 1\n b  | 2\n(2 rows)\n\n", {}, id="psql"),
         pytest.param("id,n\r\n--,-\r\na,1\r\nb,2\r\n\r\n(2 rows affected)\r\n", {}, id="sqlcmd"),
         pytest.param("| id | n |\n|:---|--:|\n| a | 1 |\n| b | 2 |\n", {}, id="Markdown"),
+        pytest.param("| id | n |\n|:-:| - |\n| a | 1 |\n| b | 2 |\n", {}, id="a short rule"),
+        pytest.param("id|n\na|1\n(1 row)\nid|n\nb|2\n(1 row)\n", {}, id="joined, with counts"),
         pytest.param(
             '#TYPE System.Object\r\n"id","n"\r\n"a","1"\r\n"b","2"\r\n', {}, id="PowerShell"
         ),
@@ -39,6 +41,12 @@ def test_a_file_is_read_as_it_was_meant(tmp_path, capsys, text, layout):
 @pytest.mark.parametrize("row", ["KEY,VALUE", "Key,value", "-,-", "--,", "(1 row),"])
 def test_a_row_that_only_resembles_a_header_a_rule_or_a_footer_is_data(tmp_path, row):
     assert read(tmp_path / "a.csv", f"key,value\n{row}\n") == dict([row.split(",")])
+
+
+@pytest.mark.parametrize("table", [" id | n \n----+---\n a | %s\n", "|id|n|\n|-|-|\n|a|%s|\n"])
+@pytest.mark.parametrize("cell", ['"Yes"', '"Yes", she said', '"'])
+def test_quotes_are_data_in_a_table_of_psql_or_markdown(tmp_path, table, cell):
+    assert read(tmp_path / "rows", table % cell, **FIELDS) == {"a": cell}
 
 
 def test_a_count_of_rows_is_no_key_unless_it_is_wrong(tmp_path):
