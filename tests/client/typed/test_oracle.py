@@ -6,6 +6,7 @@ A plain type has no validators, serializers or `Any`. Pydantic's own round trip 
 from collections import deque
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import is_dataclass, make_dataclass
+from decimal import Decimal
 from enum import Enum
 from itertools import permutations
 from math import inf
@@ -61,7 +62,7 @@ def is_whole(written, read):
 
 def round_trip(adapter, value):
     try:
-        return adapter.validate_json(adapter.dump_json(value, round_trip=True, warnings="error"))
+        return adapter.validate_json(adapter.dump_json(value, round_trip=True, warnings=False))
     except (ValueError, TypeError, ArithmeticError):
         return UNREADABLE
 
@@ -92,6 +93,19 @@ def test_each_union_of_two_types():
         for each in misjudged(one | other, (*LEAVES[one], *LEAVES[other]))
     ]
     assert not wrong, "\n".join(wrong)
+
+
+def test_a_value_of_another_type_is_accepted_if_it_reads_back_equal():
+    values = [each for group in LEAVES.values() for each in group]
+    wrong = [each for kind in LEAVES for each in misjudged(kind, values) if " refuses " in each]
+    assert not wrong, "\n".join(wrong)
+
+
+@pytest.mark.parametrize(("kind", "declared"), [(Decimal, Decimal(1)), (float | str, 1.0)])
+def test_an_int_may_stand_for_an_equal_number_of_the_declared_type(kind, declared):
+    row = make_dataclass("Row", [("price", kind)])
+    codec = Codec.of(row)
+    assert codec.decode(codec.encode(row(1))) == row(declared)
 
 
 @pytest.mark.parametrize("name", CONTAINERS | OF_HASHABLES)
