@@ -29,8 +29,9 @@ With --no-header, the columns are key and value unless you give --key. The impor
 --delimiter if several characters fit, and for --quotes or --no-quotes if quotes would join lines of
 TSV that look like rows. It asks for --spreadsheet or --no-spreadsheet at a cell such as '=1+1.
 
-Backslashes in CSV and TSV are data. The text formats of PostgreSQL's COPY, of mysql --batch and of
-jq's @tsv escape with them, so let these programs write CSV or JSON instead.
+Give --escapes for the text formats of PostgreSQL's COPY, of mysql --batch and of jq's @tsv. Double
+quotes are then ordinary characters, and a cell \\N is null. Otherwise backslashes are data, but the
+import asks for --escapes or --no-escapes if TSV has both such a cell and an escape such as \\t.
 
 A file may have any size. One row of JSON may have 100 Mi characters and 2,000,000 items, and one
 row of CSV or TSV 34 Mi characters and 65,536 cells. Decompressing xz may take 256 MiB of memory.

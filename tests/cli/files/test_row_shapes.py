@@ -3,6 +3,7 @@
 import pytest
 
 from kvstore.datatools.files.row_layout import FileFormat, FileLayout
+from kvstore.datatools.files.row_writer import row_writer
 from tests.cli.files.rows import read, refusal, rows_of
 
 ROWS = {"a": "1", "b": "2"}
@@ -47,6 +48,32 @@ def test_a_row_that_only_resembles_a_header_a_rule_or_a_footer_is_data(tmp_path,
 @pytest.mark.parametrize("cell", ['"Yes"', '"Yes", she said', '"'])
 def test_quotes_are_data_in_a_table_of_psql_or_markdown(tmp_path, table, cell):
     assert read(tmp_path / "rows", table % cell, **FIELDS) == {"a": cell}
+
+
+COPIED = ['a\t"x"\\ty\\nC:\\\\new\t1\n', "b\t\\N\t2\n"]
+"""Rows as PostgreSQL's COPY writes them."""
+
+
+@pytest.mark.parametrize("lines", [COPIED, COPIED[::-1]])
+def test_a_null_and_an_escape_make_an_import_ask_whether_to_decode_them(tmp_path, lines):
+    path, text = tmp_path / "rows", "id\tn\tx\n" + "".join(lines)
+    assert "give --escapes" in refusal(path, text, **FIELDS, quotes=False)
+    assert read(path, text, **FIELDS, escapes=True) == {"a": '"x"\ty\nC:\\new', "b": "null"}
+    kept = read(path, text, **FIELDS, quotes=False, escapes=False)
+    assert kept == dict(line.split("\t")[:2] for line in lines)
+
+
+@pytest.mark.parametrize(
+    ("cell", "unused"), [(r"\N", r"\N"), (r"C:\temp", ""), (r"AC\DC", r"\N"), (r"\N", r"a\tb")]
+)
+def test_backslashes_are_data_without_both_signs_of_escapes(tmp_path, cell, unused):
+    assert read(tmp_path / "rows", f"id\tn\tx\na\t{cell}\t{unused}\n", **FIELDS) == {"a": cell}
+
+
+def test_an_export_with_both_signs_of_escapes_says_that_they_are_data(tmp_path):
+    with row_writer(tmp_path / "a.tsv", FileLayout(header=False)) as writer:
+        writer.write(rb"\N", rb"C:\temp", 0)
+    assert writer.import_options == ["--no-escapes"]
 
 
 def test_a_count_of_rows_is_no_key_unless_it_is_wrong(tmp_path):
