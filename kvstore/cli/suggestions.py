@@ -8,33 +8,59 @@ from __future__ import annotations
 
 import re
 from argparse import Namespace
+from collections.abc import Mapping
 from typing import Final
 
 from kvstore.cli.ignored_options import CONNECTION_OPTIONS
 from kvstore.cli.options import given_options
 from kvstore.cli.parser import shell_word
+from kvstore.codec.text import prefix_option
 
 _SHELL_WORD: Final = r"""(?:'[^']*'|"'"|[\w@%+=:,./$-])+"""
 _SUGGESTION: Final = re.compile(
     r"kvstore (?:status|nodes|hot|promote|recover|leaders spread|rebalance status"
     r"|(?:user|role) list|explain KEY|user token (?:USER|\S+(?= --revoke))"
     r"|node (?:drain|undrain|remove) \w[\w.-]*(?<!\.))\b"
-    rf"(?: --(?:force|wait|dead|rolled-back|output table|prefix[ =]{_SHELL_WORD}(?<![.,:])))*+"
+    rf"(?: --(?:all|force|wait|dead|rolled-back|output table|prefix[ =]{_SHELL_WORD}(?<![.,:])))*+"
     r"(?!` (?:is|has) | is )"
 )
 """Matches the commands that the sentences of nodes and of the client suggest, unless such a command
 is the subject of a statement."""
+_NAMED_SIDE: Final = re.compile("` on the (source|target)")
 
 
 def connection_options(args: Namespace, *, with_login: bool = True) -> str:
     """Returns the typed options that select a cluster and log in, each after a space."""
     given = given_options(args)
     names = CONNECTION_OPTIONS if with_login else ("--endpoints", "--tls-ca")
-    values = {name: getattr(given, name[2:].replace("-", "_")) for name in names}
-    return "".join(f" {name} {shell_word(value)}" for name, value in values.items() if value)
+    return _joined({name: getattr(given, name[2:].replace("-", "_")) for name in names})
 
 
 def for_this_cluster(text: str, args: Namespace) -> str:
     """Adds `connection_options` to the commands that `text` suggests, unless it has them."""
     options = connection_options(args)
     return text if options in text else _SUGGESTION.sub(lambda found: found[0] + options, text)
+
+
+def for_either_cluster(text: str, args: Namespace) -> str:
+    """Completes the commands that a message of `mirror` or `switchover` suggests.
+
+    A command is for the cluster that the words after it name, or else that the message begins with.
+    """
+    to = (args.to, args.to_tls_ca, args.to_tls_cert, args.to_tls_key, args.to_token_file)
+    options = {
+        "source": connection_options(args),
+        "target": _joined(dict(zip(CONNECTION_OPTIONS, to, strict=True))),
+    }
+
+    def completed(found: re.Match[str]) -> str:
+        named = _NAMED_SIDE.match(text, found.end())
+        side = named[1] if named else text.partition(": ")[0]
+        prefix = prefix_option(args.prefix) if found[0] == "kvstore promote" else ""
+        return found[0] + prefix + options.get(side, "")
+
+    return _SUGGESTION.sub(completed, text)
+
+
+def _joined(values: Mapping[str, str | None]) -> str:
+    return "".join(f" {name} {shell_word(value)}" for name, value in values.items() if value)

@@ -13,10 +13,13 @@ import pytest
 
 import kvstore
 from kvstore.cli.commands import COMMANDS, find_command, is_group, parser_of
+from kvstore.cli.fast.run import run_fast_path
+from kvstore.cli.fast.short_call import NeedsFullClient
 from kvstore.cli.options import given_options
 from kvstore.cli.suggestions import for_this_cluster
 from kvstore.codec.text import path_argument, prefix_option
 from kvstore.console.terminal import wrapped
+from kvstore.datatools.mirror.claims import Diverged
 from tests.conftest import error_line
 
 AWKWARD = ["a b", "it's", 'say "x"', "$HOME", "a;b", "--all", "tab\there", "é!", "{tag}/", "a\\b"]
@@ -159,6 +162,44 @@ def test_the_command_in_an_error_goes_to_the_same_cluster(command, monkeypatch):
     error = error_line(command("node", "remove", "n4", "--dead", *CLUSTER))
     suggested = pasted(re.search("(kvstore .*) empties", error)[1])
     assert given_options(suggested) == given_options(parser_of("status").read(CLUSTER))
+
+
+@pytest.mark.parametrize("name", ["mirror", "switchover"])
+@pytest.mark.parametrize(
+    ("message", "side", "prefix"),
+    [
+        ("source: it is a standby: run `kvstore promote` here first", "source", b"my app/"),
+        ("target: its promotion has begun, which `kvstore promote` finishes", "target", b"my app/"),
+        ("target: end that mirroring with `kvstore promote --all`", "target", b""),
+        ("give up with `kvstore promote --force --prefix a/` on the source", "source", b"a/"),
+        (f"source: {Diverged('a key differs', [])}", "target", b"my app/"),
+    ],
+)
+def test_a_command_in_an_error_about_two_clusters_goes_to_the_right_one(
+    command, monkeypatch, name, message, side, prefix
+):
+    def refuse(*_arguments):
+        raise kvstore.InvalidArgument(message)
+
+    monkeypatch.setattr("kvstore.cli.options.Options.run_bulk", refuse)
+    to = ["--to", "b:7001", "--to-tls-ca", "b ca.pem", "--to-tls-cert", "b.pem"]
+    typed = {
+        "source": CLUSTER,
+        "target": ["--endpoints", *(x.replace("-to-", "-") for x in to[1:])],
+    }
+    error = error_line(command(name, "--prefix", "my app/", *CLUSTER, *to))
+    suggested = pasted(re.search("`(kvstore promote.*?)`", error)[1])
+    assert given_options(suggested) == given_options(parser_of("status").read(typed[side]))
+    assert suggested.prefix == prefix
+
+
+@pytest.mark.parametrize("name", ["get", "ttl", "delete"])
+def test_the_scan_for_a_pattern_goes_to_the_same_cluster(command, background, name):
+    words = name, "user/*", "--endpoints", ",".join(background.cluster.endpoints)
+    with pytest.raises(NeedsFullClient):
+        run_fast_path(words)
+    suggested = pasted(re.search("(kvstore scan .*) lists keys", command(*words).err)[1])
+    assert (suggested.prefix, given_options(suggested).endpoints) == (b"user/", words[-1])
 
 
 def test_a_watch_resumes_on_the_same_cluster_and_in_the_same_format(command, background):

@@ -71,6 +71,8 @@ def run_fast_path(argv: Sequence[str]) -> int:
     keys = [os.fsencode(each) for each in (arguments[:1] if command == "put" else arguments)]
     if not all(1 <= len(key) <= _KEY_BYTES_MAX for key in keys):
         raise NeedsFullClient("it may be refused")
+    if any(key.endswith(b"*") for key in keys):
+        raise NeedsFullClient("the full CLI suggests a scan")
     seeds, in_json = seed_nodes_of(shared), shared["output"] == "json"
     if command == "get":
         return _get(seeds, keys, in_json=in_json)

@@ -16,6 +16,7 @@ from kvstore.cli.keys.receipts import (
 )
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, argument_bytes, point_in_time
+from kvstore.cli.suggestions import connection_options
 from kvstore.codec.text import to_json
 from kvstore.console.printing import write, write_json, write_table
 
@@ -98,7 +99,7 @@ def _get(options: Options, args: Namespace) -> int:
                 write(b"%b\t%b\n" % (key, record.value))
     missing = [key for key in wanted if key not in found]
     for key in missing:
-        report_missing_key(key)
+        report_missing_key(key, connection_options(args))
     return ExitCode.NO if missing else ExitCode.DONE
 
 
@@ -152,7 +153,7 @@ def _ttl(options: Options, args: Namespace) -> int:
     key: bytes = args.key
     left_s = options.run(lambda client: client.ttl(key))
     if left_s == 0:
-        return report_missing_key(key)
+        return report_missing_key(key, connection_options(args))
     options.show({"key": key, "ttl_s": left_s}, "never" if left_s is None else f"{left_s:.3f}")
     return ExitCode.DONE
 

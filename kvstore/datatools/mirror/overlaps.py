@@ -11,6 +11,7 @@ from contextlib import aclosing, suppress
 
 from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
 from kvstore.client.admin.read_only import read_only_prefixes
+from kvstore.codec.text import prefix_option
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror.ownership import overlapping
 from kvstore.datatools.mirror.state import MirrorState, decode_state
@@ -28,9 +29,11 @@ async def require_no_wider_mirror(client: AsyncClient, prefix: bytes) -> None:
             value = await client.get(prefix[:length] + STATE_KEY_SUFFIX)
             if value is not None and (state := decode_state(value)) is not None:
                 keys = f"the prefix {prefix[:length]!r}" if length else "all keys"
+                scope = prefix_option(prefix[:length]) or " --all"
                 raise InvalidArgument(
                     f"it is a standby of cluster {state.source} for {keys}, and not only for"
-                    f" {prefix!r}: check --prefix, or end that mirroring with `kvstore promote`"
+                    f" {prefix!r}: check --prefix, or end that mirroring with"
+                    f" `kvstore promote{scope}`"
                 )
 
 
