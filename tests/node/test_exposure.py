@@ -153,3 +153,11 @@ async def test_no_example_starts_a_node_that_would_refuse(around: Surroundings) 
     for settings in examples:
         around.peer = SECURE if settings.join and settings.tls_files else None
         assert await around.verdict(settings) == "starts", settings
+
+
+async def test_a_name_is_local_only_if_all_its_addresses_are(around, monkeypatch) -> None:
+    async def resolve_host(_name: str) -> list[str]:
+        return ["127.0.1.1", "10.0.0.1"]
+
+    monkeypatch.setattr(inheritance, "resolve_host", resolve_host)
+    assert await around.verdict(around.settings(**FOUNDS, listen="db1:7001")) == "refuses"

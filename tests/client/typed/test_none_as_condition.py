@@ -92,3 +92,20 @@ async def test_a_null_that_changes_after_it_was_compared_is_compared_again(kv, m
         assert later in (b"", b'"ada"')
     else:
         assert later not in (b"", b'"ada"')
+
+
+async def test_a_key_that_vanishes_and_returns_is_not_overwritten(kv, monkeypatch):
+    read = Dispatcher.read
+
+    async def read_between_two_writes(*arguments, **options):
+        monkeypatch.undo()
+        await kv.delete("key")
+        stored = await read(*arguments, **options)
+        await kv.put("key", '"ada"')
+        return stored
+
+    await kv.put("key", "null")
+    monkeypatch.setattr(Dispatcher, "read", read_between_two_writes)
+    with pytest.raises(ConditionFailed):
+        await kv.with_codec(Codec.JSON).put("key", "new", if_value=None)
+    assert await kv.get("key") == b'"ada"'

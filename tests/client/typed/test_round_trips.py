@@ -120,6 +120,10 @@ class Open(BaseModel):
     model_config = ConfigDict(extra="allow")
 
 
+class OpenToBytes(Open):
+    __pydantic_extra__: dict[str, str | bytes]
+
+
 class Forgetful(BaseModel):
     kept: int = 0
     dropped: int = 0
@@ -249,6 +253,7 @@ def read_back(kind, value):
     ("kind", "value", "message"),
     [
         (list[Deposit | Withdrawal], [Deposit(5), Withdrawal(3)], "`[1]` is a Withdrawal, but"),
+        (OpenToBytes, OpenToBytes(id=b"a"), "`['id']` is b'a' (bytes), but"),
         (Deposit, CardDeposit(5, "1234"), "the value is a CardDeposit, but"),
         (dict[int, Deposit | Withdrawal], {1: Withdrawal(3)}, "`[1]` is a Withdrawal, but"),
         (dict[str, int] | Withdrawal, Withdrawal(3), "is a Withdrawal, but would read back as {"),
