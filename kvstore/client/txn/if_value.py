@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from kvstore.client.values import Codec
 from kvstore.codec.change import Mutation
 from kvstore.codec.record import Record
-from kvstore.errors import ConditionFailed, condition_failed
+from kvstore.errors import ConditionFailed, PermissionDenied, condition_failed
 from kvstore.operations import Delete, Put, Touch
 from kvstore.operations.arguments import UNSET
 
@@ -60,7 +60,8 @@ async def write_in_any_spelling(
     read: Callable[[], Awaitable[Record | None]],
 ) -> R:
     """Calls `write` with `change`, and again while `condition` holds for the key that `read`
-    returns. Both functions raise at the call's deadline."""
+    returns. Both functions raise at the call's deadline. For a user who may only write the key, the
+    first call decides."""
     while True:
         try:
             return await write(change)
@@ -69,9 +70,12 @@ async def write_in_any_spelling(
             is_final = is_absent or change.if_revision not in (None, failure.revision)
             if is_final and condition.expected is not None:
                 raise
-            name = failure.key
-        record = await read()
+            refusal = failure
+        try:
+            record = await read()
+        except PermissionDenied:
+            raise refusal from None
         stored, revision = (None, 0) if record is None else (record.value, record.mod_revision)
         if not condition.holds_for(stored):
-            raise condition_failed(name, revision)
+            raise condition_failed(refusal.key, revision)
         change = condition.respelled(change, stored)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore import Codec, ConditionFailed, Delete, Put
+from kvstore import Codec, ConditionFailed, Delete, PermissionDenied, Put
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.cluster.levels import LEVEL
 
@@ -109,3 +109,15 @@ async def test_a_key_that_vanishes_and_returns_is_not_overwritten(kv, monkeypatc
     with pytest.raises(ConditionFailed):
         await kv.with_codec(Codec.JSON).put("key", "new", if_value=None)
     assert await kv.get("key") == b'"ada"'
+
+
+@pytest.mark.parametrize("write", ["put", "put in a transaction"])
+async def test_none_means_absent_for_a_user_who_may_only_write(kv, monkeypatch, write):
+    async def deny(*_arguments):
+        raise PermissionDenied("this user may not read this key")
+
+    monkeypatch.setattr(Dispatcher, "read", deny)
+    create = TYPED_WRITES[write]
+    await create(kv.with_codec(Codec.JSON), if_value=None)
+    with pytest.raises(ConditionFailed):
+        await create(kv.with_codec(Codec.JSON), if_value=None)
