@@ -60,10 +60,10 @@ def to_shell_word(data: bytes) -> str:
     return f"$'{''.join(parts)}'"
 
 
-def prefix_option(prefix: bytes) -> str:
+def prefix_option(prefix: bytes, flag: str = "--prefix") -> str:
     """Returns the option that selects `prefix` in a shell, after a space; nothing for all keys."""
     separator = "=" if prefix.startswith(b"-") else " "  # it could be taken for another option
-    return f" --prefix{separator}{to_shell_word(prefix)}" if prefix else ""
+    return f" {flag}{separator}{to_shell_word(prefix)}" if prefix else ""
 
 
 def path_argument(path: object) -> str:

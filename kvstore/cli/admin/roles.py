@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from kvstore.cli.admin.users import add_name, apply_access_change, confirm, users_of
 from kvstore.cli.options import Options, Output, keep_spaces, write_rows
 from kvstore.cli.parser import Parser, argument_bytes
-from kvstore.codec.text import to_cell, to_json
-from kvstore.console.printing import write_json
+from kvstore.codec.text import prefix_option, to_cell, to_json
+from kvstore.console.printing import print_message, write_json
 
 if TYPE_CHECKING:
     from kvstore.security.access import Role
@@ -49,6 +49,10 @@ def _set(options: Options, args: Namespace) -> None:
     apply_access_change(
         options, lambda users: users.set_role(role), _describe_role(role), role=role.name
     )
+    for right, prefixes in (("read", role.read), ("write", role.write)):
+        for pattern in (each for each in prefixes if each.endswith(b"*")):
+            instead = prefix_option(pattern.rstrip(b"*"), f"--{right}") or f" --{right}-all"
+            print_message(f"* in {to_cell(pattern)} is no pattern; did you mean{instead}?")
 
 
 def add_remove(parser: Parser) -> None:

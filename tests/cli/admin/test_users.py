@@ -16,6 +16,15 @@ from tests.conftest import Command, error_line
 pytestmark = pytest.mark.process
 
 
+def test_a_role_with_a_pattern_for_a_prefix_gets_advice(at_cluster: Command) -> None:
+    made = at_cluster("role", "set", "cli-star", "--read", "*", "--write", "cli/*")
+    assert at_cluster("role", "remove", "cli-star").code == made.code == 0
+    assert made.err.splitlines()[1:] == [
+        "kvstore: * in * is no pattern; did you mean --read-all?",
+        "kvstore: * in cli/* is no pattern; did you mean --write cli/?",
+    ]
+
+
 def test_users_and_roles_are_created_listed_and_removed(at_cluster: Command) -> None:
     made = at_cluster("role", "set", "cli-app", "--read", "cli/", "--read-all", "--write", "cli/")
     assert made.err == "kvstore: role cli-app may read cli/… (all) and write cli/…\n"

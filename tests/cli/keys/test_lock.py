@@ -229,6 +229,17 @@ def test_a_missing_program_is_a_usage_error(start: Start) -> None:
     assert process.returncode == 2
 
 
+def test_a_line_for_a_shell_gets_advice(at_cluster) -> None:
+    refused = at_cluster("lock", "cli-line", "echo a | cat")
+    assert refused.code == 2
+    assert refused.err.endswith("write -- sh -c 'echo a | cat'\n")
+
+
+def test_an_empty_name_is_a_usage_error(at_cluster) -> None:
+    refused = at_cluster("lock", "", "--", "true")
+    assert (refused.code, "NAME is empty" in refused.err) == (2, True)
+
+
 ESCAPES = {
     "timeout": 'timeout 1h sh -c "$0"; true',
     "session": 'setsid -w sh -c "$0"; true',
