@@ -73,6 +73,41 @@ def test_a_key_that_is_read_outside_and_then_written_is_validated(kind, endpoint
     assert run_program(program, kind, endpoints, read, before) == (before or 0) + 50 - 30
 
 
+async def by_scan(kv):
+    return {key: int(value) async for key, value in kv.scan(prefix="{t}")}
+
+
+async def by_scan_records(kv):
+    return {key: int(record.value) async for key, record in kv.scan_records(prefix="{t}")}
+
+
+async def by_a_scan_of_a_view(kv):
+    view = kv.prefixed("{t}").with_codec(Codec.JSON)
+    return {b"{t}" + key: value async for key, value in view.scan()}
+
+
+@with_both_clients
+@pytest.mark.parametrize("scan", [by_scan, by_scan_records, by_a_scan_of_a_view])
+def test_a_key_that_is_scanned_outside_and_then_written_is_validated(kind, endpoints, scan):
+    async def program(kv, scan):
+        async def withdraw(txn):
+            seen.append(await scan(kv))
+            await another_client(kv).increment("{t}unwritten")
+            if len(seen) == 1:
+                await another_client(kv).increment(KEY, 50)
+            await kv.put("{t}own", "1")
+            txn.put("{t}own", "2")
+            txn.put(KEY, str(seen[-1][KEY.encode()] - 30))
+
+        seen = []
+        await kv.put_many({KEY: "100", "{t}own": "0", "{t}unwritten": "0"})
+        await kv.run(withdraw)
+        return int(await kv.get(KEY)), len(seen)
+
+    scan = blocking(scan) if kind is Client else scan
+    assert run_program(program, kind, endpoints, scan) == (100 + 50 - 30, 2)
+
+
 @with_both_clients
 def test_neither_a_lock_nor_another_validated_key_hides_a_lost_update(kind, endpoints):
     async def program(kv):
