@@ -8,7 +8,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore import OutcomeUnknown, TransactionConflict, Unavailable
+from kvstore.redis.core.doubts import WritesInDoubt
 from kvstore.redis.server.gateway import RedisGateway
+from kvstore.redis.server.orphans import Orphans
+from tests.redis.conftest import COMMAND_TABLE
 from tests.redis.memory import MemoryClient, MemoryTransaction
 from tests.redis.server.conftest import Peer
 from tests.redis.server.test_read_only_waits import POPS
@@ -135,3 +138,41 @@ async def test_a_client_that_has_ended_its_input_gets_an_error_and_nothing_overt
     assert await peer.reply() == "-TRYAGAIN no majority"
     assert (await peer.received(), peer.is_closed) == ([], True)
     assert not [key for key in kv.records if key.endswith(b"/a")]
+
+
+@pytest.mark.parametrize("command", ["GET a", "INCR a", "BLPOP list 1", "SUBSCRIBE a", "KEYS *"])
+async def test_a_command_stops_waiting_once_the_cluster_has_been_replaced(
+    peer: Peer, kv: MemoryClient, command: str
+) -> None:
+    peer.send(command)
+    await asyncio.sleep(60)
+    kv.is_replaced = True
+    assert (await peer.reply()).startswith(("-TRYAGAIN", "-ERR"))
+
+
+@pytest.mark.parametrize("command", ["GET a", "KEYS *"])
+@pytest.mark.parametrize("orphan", ["FLUSHDB", "DEL a"])
+async def test_a_command_waits_for_the_write_of_a_client_that_has_left(
+    orphan: str, command: str
+) -> None:
+    table, orphans, end = COMMAND_TABLE, Orphans(), asyncio.Future()
+    orphans.add([table.parse(orphan.encode().split())], end)
+    waiting = asyncio.create_task(orphans.wait([table.parse(command.encode().split())]))
+    await asyncio.sleep(60)
+    assert not waiting.done()
+    end.set_result(None)
+    await waiting
+
+
+async def test_a_write_that_is_given_up_while_an_earlier_one_is_settled_stays_in_doubt(
+    kv: MemoryClient,
+) -> None:
+    kv.is_down, doubts = False, WritesInDoubt()
+    doubts.add(kv, [b"a"])
+    settling = asyncio.create_task(doubts.settle([b"a"]))
+    await asyncio.sleep(0)
+    doubts.add(kv, [b"a"])
+    await settling
+    assert doubts.by_partition
+    await doubts.settle([b"a"])
+    assert not doubts.by_partition

@@ -11,7 +11,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.tree.layout import PAGES
 from tests.simulation.gateways import faults
-from tests.simulation.gateways.site import Gateway, a_stage_for_gateways
+from tests.simulation.gateways.site import LARGE, Gateway, a_stage_for_gateways
 
 PARTITIONS = 16
 CHANNELS = partition_for(KeyLayout().channel(b""), PARTITIONS)
@@ -139,3 +139,35 @@ def test_a_ttl_stands_still_without_a_leader_and_then_runs_out(stage):
     assert 0 < gateway.ask("PTTL key") <= 4000
     stage.wait(4)
     assert gateway.ask("GET key") is None
+
+
+def test_a_write_in_doubt_in_a_dead_partition_holds_up_only_its_own_keys(stage):
+    gateway = Gateway(stage, timeout_s=1)
+    neighbor = next(
+        f"n{n}" for n in range(999) if partition_for(b"redis/0/n%d" % n, PARTITIONS) == CHANNELS - 1
+    )
+    doubts, leaver = gateway.server.shared.users._doubts, gateway.connect()
+    gateway.program.start_until(
+        leaver.ask(f"MSET {BELOW} 1 {ABOVE} 1"),
+        lambda _node, request: CHANNELS + 1 in getattr(request, "partition_ids", ()),
+    )
+    stage.wait(2)
+    gateway.program.loop.call_soon(leaver.close)
+    stage.until(lambda: doubts.by_partition)
+    assert (gateway.ask(f"INCR {neighbor}"), gateway.ask(f"GET {neighbor}")) == (1, "1")
+    gateway.program.release()
+    stage.wait(3)
+    gateway.ask(f"GET {neighbor}")
+    stage.until(lambda: all(partition != CHANNELS - 1 for _, partition in doubts.by_partition))
+
+
+@pytest.mark.parametrize(("command", "reply"), [("SET job", "OK"), ("APPEND job", 60_000)])
+def test_a_large_write_in_doubt_waits_like_a_small_one(stage, command, reply):
+    gateway = Gateway(stage, timeout_s=0.5)
+    leader = stage.leader(partition_for(b"redis/0/job", PARTITIONS))
+    assert gateway.ask("GET job") is None
+    for _ in faults.stalled_disks(stage, gateway, leader):
+        writing = gateway.start(f"{command} {LARGE * 20}")
+        stage.wait(3)
+        assert not writing.done()
+    assert stage.result(writing) == reply
