@@ -19,6 +19,7 @@ ROLES = (
     Role("everything", read=(b"redis/",), write=(b"redis/",)),
     Role("database", read=(b"redis/3/",), write=(b"redis/3/",)),
     Role("subscriber", read=(b"redis/3/", CHANNELS), write=(b"redis/3/",)),
+    Role("parts", read=(b"redis/3/a", b"redis/3/z"), write=(b"redis/3/a", b"redis/3/z")),
 )
 
 
@@ -66,3 +67,8 @@ async def test_users_cause_and_see_only_what_their_roles_allow(
             pass
         assert counts == {"db3": "keys=1,expires=0,avg_ttl=0"}
         assert b"kept" not in repr(await database("SLOWLOG GET -1")).encode()
+
+        parts = await log_in(ROLES[3])
+        assert await parts("WATCH", *(f"{part}{n}" for part in "az" for n in range(9))) == "OK"
+        assert [await database("SET z8 1"), await database("DEL z8")] == ["OK", 1]
+        assert await parts.pipeline("MULTI", "INCR a", "EXEC") == ["OK", "QUEUED", None]

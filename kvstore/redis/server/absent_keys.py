@@ -16,7 +16,8 @@ from kvstore.client import gateway_hooks
 from kvstore.redis.core.store import UserStore
 
 _WATCHES_MAX: Final = 16
-"""The most watches at a time. More keys of one WATCH share a watch of their range."""
+"""The most watches at a time. More keys of one WATCH share a watch of their range, if the user may
+read all of it."""
 
 
 class AbsentKeys:
@@ -28,8 +29,13 @@ class AbsentKeys:
 
     async def add(self, keys: Collection[bytes]) -> None:
         """Remembers that `keys` are absent now. Does nothing if the cluster keeps no history."""
-        groups = [{key} for key in keys] if len(keys) <= _WATCHES_MAX else [set(keys)]
-        cursors = await asyncio.gather(*map(self._cursor_of, groups))
+        may_read = self._store.rights.reads.has_range
+        share_a_watch = len(keys) > _WATCHES_MAX and may_read(min(keys), max(keys) + b"\0")
+        groups = [set(keys)] if share_a_watch else [{key} for key in keys]
+        cursors: list[str] = []
+        for first in range(0, len(groups), _WATCHES_MAX):
+            some = groups[first : first + _WATCHES_MAX]
+            cursors += await asyncio.gather(*map(self._cursor_of, some))
         self._cursors += [each for each in zip(cursors, groups, strict=True) if each[0]]
 
     async def have_existed(self) -> bool:

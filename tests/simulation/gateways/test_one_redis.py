@@ -117,3 +117,11 @@ def test_transactions_that_list_keys_and_write_take_turns(stage):
     ]
     seen = [listed for listed, _ok in map(stage.result, tasks)]
     assert sorted(each if isinstance(each, int) else len(each) for each in seen) == [*range(6)]
+
+
+def test_exec_checks_the_absent_keys_of_any_number_of_watch_commands(stage):
+    watcher, other = Gateway(stage), Gateway(stage)
+    watcher.ask(*(f"WATCH key{n}" for n in range(20)), "WATCH lock")
+    other.ask("SET lock 1")
+    other.ask("DEL lock")
+    assert watcher.ask("MULTI", "INCR balance", "EXEC") is None
