@@ -49,6 +49,8 @@ class OwnCounts:
         """The value that was last stored, or None without a lease."""
         self._is_in_doubt = False
         """Whether the cluster may hold other counts than were last stored."""
+        self._is_stuck = False
+        """Whether the last write has failed, or was not allowed."""
         self._is_due = asyncio.Event()
         self._write_end: asyncio.Future[KVStoreError | None] = asyncio.Future()
         self._writer = asyncio.create_task(self._write_forever())
@@ -61,7 +63,7 @@ class OwnCounts:
             self._counts[topic] = count
         self._changes += 1
         self._unsaved.setdefault(topic, self._changes)
-        if len(self._unsaved) > 2 * len(self._counts) + BATCH_TOPICS:
+        if self._is_stuck and len(self._unsaved) > 2 * len(self._counts) + BATCH_TOPICS:
             self._forget_ended_topics()
         self._is_due.set()
 
@@ -113,6 +115,7 @@ class OwnCounts:
                     await self._write()
             except KVStoreError as error:
                 problem = error
+            self._is_stuck = problem is not None or not self.stored.may_write
             self._write_end.set_result(problem)
             self._write_end = asyncio.Future()
             pause_s = self._pause_after(problem)
@@ -127,10 +130,12 @@ class OwnCounts:
         return RENEW_S if self._counts else None
 
     async def _write(self) -> None:
-        """Stores the oldest changes, and renews the lease, or ends it with the last subscriber."""
+        """Stores a batch of changes, and renews the lease, or ends it with the last subscriber."""
         if self._is_in_doubt:
             await self._start_over()
-        counts = {topic: self._counts[topic] for topic in islice(self._unsaved, BATCH_TOPICS)}
+        # Half are the newest changes, so that a SUBSCRIBE need not wait for a long backlog.
+        ends = self._unsaved, reversed(self._unsaved)
+        counts = {x: self._counts[x] for end in ends for x in islice(end, BATCH_TOPICS // 2)}
         is_last, next_change = (
             not self._counts and len(counts) == len(self._unsaved),
             self._changes + 1,

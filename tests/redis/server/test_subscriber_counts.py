@@ -239,3 +239,24 @@ async def test_publish_counts_a_confirmed_subscriber_although_the_watch_lags(
     assert await peer("PUBLISH news 1") == 0
     await far("PSUBSCRIBE n*")
     assert await peer("PUBLISH news 1") == 1
+
+
+async def test_many_ended_subscriptions_are_removed_while_others_come_and_go(
+    gateway: RedisGateway, far: Peer, kv: MemoryClient
+) -> None:
+    async def subscribe_for_each_request(number: int) -> None:
+        client = Peer(gateway)
+        while True:
+            async with asyncio.timeout(10 * kv.latency_s):
+                await client(f"SUBSCRIBE reply{number}")
+            await asyncio.sleep(number * kv.latency_s)
+            await client("UNSUBSCRIBE")
+
+    await Peer(gateway)("SUBSCRIBE", *range(2 * BATCH_TOPICS))
+    await (leaver := Peer(gateway))("SUBSCRIBE", *(f"gone{n}" for n in range(20 * BATCH_TOPICS)))
+    leaver.close()
+    await asyncio.sleep(kv.latency_s / 2)
+    requests = asyncio.gather(*map(subscribe_for_each_request, range(8)))
+    await asyncio.sleep(100 * kv.latency_s)
+    assert await far("PUBSUB CHANNELS gone*") == []
+    assert requests.cancel()
