@@ -296,3 +296,10 @@ async def test_a_value_over_the_limit_undoes_the_script_and_its_multi(
     await peer("EVAL", script, 0)
     assert "exceeds maximum allowed size" in await peer("EXEC")
     assert await peer("EXISTS a b h") == 0
+
+
+async def test_a_script_counts_the_subscribers_of_other_gateways(
+    peer: Peer, other_gateway: RedisGateway
+) -> None:
+    await Peer(other_gateway)("SUBSCRIBE far")
+    assert await peer("EVAL", "return redis.call('PUBSUB', 'NUMSUB', 'far')", 0) == [b"far", 1]

@@ -46,7 +46,6 @@ async def test_all_commands_count_the_subscribers_of_both_gateways(
         [b"news", 1, b"far", 0],
     ]
     assert await peer.pipeline("PUBLISH news 1", "PUBLISH far 1", "SPUBLISH news 1") == [5, 1, 1]
-    assert await peer("EVAL", "return redis.call('PUBSUB', 'NUMSUB', 'far')", 0) == [b"far", 1]
     assert await peer.pipeline("FLUSHALL", "DBSIZE", "KEYS *", "PUBLISH far 1") == ["OK", 0, [], 1]
 
 
