@@ -21,6 +21,7 @@ REASONS = {
     ("put app/empty -", FAILS): "a producer that has failed would empty the key",
     ("""txn --then 'put app/json ["a"]'""", FAILS): "the JSON would lose its quotes",
     ("lock app/job true --ttl", FAILS): "the program would lose an option that may be its own",
+    ("restore nightly.backup --missing-in", FAILS): "a merge revived deleted keys",
     ("undo", PRINTS_MORE): "in every release, its advice depends on the times of the writes",
 }
 """Why a line with this beginning may now fail, or print more lines to standard error."""

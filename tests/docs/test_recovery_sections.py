@@ -22,7 +22,7 @@ LOST = "A majority is lost for good"
 LOCAL = "In a local cluster"
 ROLLED_BACK = "All volumes were rolled back"
 ONE_MOMENT = "Return to one moment"
-MERGE = "Merge key by key"
+REFILL = "Refill empty partitions"
 
 
 def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path: Path) -> None:
@@ -136,13 +136,7 @@ def transfer(kv: Client) -> None:
         txn.put("account/bob", "1900")
 
 
-def shop(kv: Client) -> None:
-    kv.delete("session/cem")
-    kv.put_many({"profile/ann": "moved", "profile/dan": "moved"})
-    kv.put("session/bob", "valid", ttl=3600)
-
-
-def test_both_ways_restore_the_lost_writes_of_a_cluster_with_users(tmp_path: Path) -> None:
+def test_a_backup_restores_the_lost_writes_of_a_cluster_with_users(tmp_path: Path) -> None:
     with closing(ServiceOperator("operate/disasters.md", tmp_path)) as operator:
         operator.serve_securely("n1", "10.0.0.1:7001", "certs", partitions=4)
         operator.add_admin("n1", "10.0.0.1:7001", "certs")
@@ -151,7 +145,7 @@ def test_both_ways_restore_the_lost_writes_of_a_cluster_with_users(tmp_path: Pat
             " KVSTORE_TOKEN_FILE=ada.token TMPDIR=$PWD"
         )
         operator.type(
-            'for user in bank shop backup; do echo "user add $user"; echo "user grant $user root";'
+            'for user in bank backup; do echo "user add $user"; echo "user grant $user root";'
             " done | kvstore shell && kvstore user token backup > backup.token"
         )
         with operator.client("ada") as kv:
@@ -162,13 +156,11 @@ def test_both_ways_restore_the_lost_writes_of_a_cluster_with_users(tmp_path: Pat
         operator.follow(ONE_MOMENT)
         with operator.client("bank") as kv:
             assert [value for _key, value in kv.scan()] == [b"100", b"1900", b"1000"]
-            kv.put_many({"profile/ann": "new", "profile/dan": "new", "session/cem": "valid"})
 
-        operator.lose(shop, "session/bob")
-        operator.follow(MERGE)
-        with operator.client("shop") as kv:
-            assert dict(kv.scan(start="profile/")) == {
-                b"profile/ann": b"moved",
-                b"profile/dan": b"blocked",
-                b"session/bob": b"valid",
-            }
+        operator.type("kvstore backup nightly.backup")
+        with operator.client("bank") as kv:
+            lost = [key for key in kv.scan_keys() if kv.locate(key).partition in (1, 3)]
+            kv.delete_many(lost)
+            operator.follow(REFILL)
+            assert lost
+            assert kv.count() == 3

@@ -12,7 +12,7 @@ import pytest
 
 from tests.docs.application import Application
 from tests.docs.console import Operator
-from tests.docs.test_recovery_sections import LOCAL, LOST, MERGE, ONE_MOMENT, ROLLED_BACK
+from tests.docs.test_recovery_sections import LOCAL, LOST, ONE_MOMENT, REFILL, ROLLED_BACK
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 
@@ -74,7 +74,7 @@ def test_the_runbooks_work_as_documented(tmp_path: Path) -> None:
             assert standby.state() == acknowledged
             for key, value in (("greeting", "hello again"), ("rehearsal", "passed")):
                 assert operator.type(f"kvstore get {key} $new").strip() == value
-            tested_elsewhere = {RESTORED, LOST, LOCAL, ROLLED_BACK, ONE_MOMENT, MERGE}
+            tested_elsewhere = {RESTORED, LOST, LOCAL, ROLLED_BACK, ONE_MOMENT, REFILL}
             assert operator.unread.keys() == tested_elsewhere
         finally:
             with suppress(FileNotFoundError, ProcessLookupError):

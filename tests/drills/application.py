@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from itertools import count
 from random import Random
 
@@ -75,7 +74,6 @@ class Application:
         self._random = random
         self._numbers = count()
         self._token = 0
-        self._spared: set[str] | None = None
 
     @property
     def kv(self) -> Client:
@@ -116,15 +114,6 @@ class Application:
         for _ in range(steps):
             self._step()
 
-    def work_until(self, has_ended: Callable[[float], bool]) -> None:
-        """Works beside a repair, which cannot notice a key that comes and goes within a moment."""
-        self._spared = set()
-        for _ in range(10):
-            self._step()
-            if has_ended(0.02):
-                break
-        self._spared = None
-
     def leave_traces(self) -> None:
         """Writes keys that no repair may bring back: a message, keys that soon expire, and locks
         as a crashed holder leaves them."""
@@ -133,21 +122,6 @@ class Application:
         self.kv.put_many({f"lock/{number}/{n}": owner for n in range(8)}, ttl=_HOUR_S)
         self.kv.put_many({f"flash/{number}/{n}": "soon gone" for n in range(8)}, ttl=FLASH_TTL_S)
         self.redis.publish(_CHANNEL, f"message {number}")
-
-    def subscribe(self) -> Callable[[], list[bytes]]:
-        """Returns a function that returns the messages that have arrived in the meantime."""
-        subscription = self.redis.pubsub()
-        subscription.subscribe(_CHANNEL)
-        assert subscription.get_message(timeout=TIMEOUT_S)["type"] == "subscribe"
-
-        def messages() -> list[bytes]:
-            self.redis.publish(_CHANNEL, "end")
-            with subscription:
-                return list(
-                    iter(lambda: subscription.get_message(timeout=TIMEOUT_S)["data"], b"end")
-                )
-
-        return messages
 
     def _step(self) -> None:
         steps = {
@@ -161,17 +135,11 @@ class Application:
         }
         self._random.choices(list(steps), list(steps.values()))[0]()
 
-    def _record(self, began_s: float, changes: dict[str, Value | None]) -> None:
-        self.ledger.record(began_s, changes)
-        if self._spared is not None:
-            self._spared.update(changes)
-
-    def _choose(self, prefix: str, *, to_remove: bool = False) -> str | None:
-        spared = (to_remove and self._spared) or ()
+    def _choose(self, prefix: str) -> str | None:
         keys = [
             key
             for key, value in sorted(self.ledger.state.items())
-            if key.startswith(prefix) and value != UNREADABLE and key not in spared
+            if key.startswith(prefix) and value != UNREADABLE
         ]
         return self._random.choice(keys) if keys else None
 
@@ -180,13 +148,13 @@ class Application:
         key, value = f"app/{kind}/{self._random.randrange(30)}", b"%d" % next(self._numbers)
         began_s = time.time()
         self.kv.put(key, value, ttl=_HOUR_S if kind == "session" else None)
-        self._record(began_s, {key: value})
+        self.ledger.record(began_s, {key: value})
 
     def _delete(self) -> None:
-        if key := self._choose("app/", to_remove=True):
+        if key := self._choose("app/"):
             began_s = time.time()
             self.kv.delete(key)
-            self._record(began_s, {key: None})
+            self.ledger.record(began_s, {key: None})
 
     def _transfer(self) -> None:
         keys = [f"app/account/{number}" for number in self._random.sample(range(8), 2)]
@@ -198,13 +166,13 @@ class Application:
                 txn.put(key, balance)
             return changes
 
-        self._record(time.time(), self.kv.run(transfer))
+        self.ledger.record(time.time(), self.kv.run(transfer))
 
     def _write_fields(self, name: str, fields: list[int]) -> None:
         assert self.connection is not None
         began_s, value = time.time(), f"{next(self._numbers):040d}"
         self.redis.hset(name, mapping={f"field{each:03d}": value for each in fields})
-        self._record(began_s, {REDIS + name: self.connection.read_hash(name)})
+        self.ledger.record(began_s, {REDIS + name: self.connection.read_hash(name)})
 
     def _free_name(self) -> str | None:
         names = [name for name in _HASHES if REDIS + name not in self.ledger.state]
@@ -221,13 +189,13 @@ class Application:
     def _rename_hash(self) -> None:
         """Leaves the pages in the partition of the old name."""
         key, name = self._choose(REDIS), self._free_name()
-        if key and name and self._spared is None:  # a repair may be changing or deleting it
+        if key and name:
             began_s = time.time()
             self.redis.rename(key.removeprefix(REDIS), name)
-            self._record(began_s, {key: None, REDIS + name: self.ledger.state[key]})
+            self.ledger.record(began_s, {key: None, REDIS + name: self.ledger.state[key]})
 
     def _delete_hash(self) -> None:
-        if key := self._choose(REDIS, to_remove=True):
+        if key := self._choose(REDIS):
             began_s = time.time()
             self.redis.delete(key.removeprefix(REDIS))
-            self._record(began_s, {key: None})
+            self.ledger.record(began_s, {key: None})

@@ -53,8 +53,6 @@ class Drill:
         self.bank = Bank(self.shell, Random(f"bank {seed}"))
         self.ledger = self.app.ledger
         self.archive = "archive"
-        self.interval = "1s"
-        """The `--interval` of the continuous backup."""
         self.backup: Job | None = None
         self.mirror: Job | None = None
         self.main: Site
@@ -117,7 +115,7 @@ class Drill:
         if in_new_directory:
             self.archive = f"archive{next(self._numbers)}"
         login = f"{site.flags} --token-file backup.token"
-        line = f"backup --continuous {self.archive} --interval={self.interval} {login}"
+        line = f"backup --continuous {self.archive} {login}"
         self.backup = self.shell.start(line)
 
     def stop_backup(self) -> None:

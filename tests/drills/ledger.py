@@ -31,8 +31,6 @@ class Ledger:
 
     def __init__(self) -> None:
         self.entries = [Entry(0, 0, {}, frozenset())]
-        self.written: set[str] = set()
-        """The keys that were written since the last `continue_from`."""
 
     @property
     def state(self) -> State:
@@ -47,7 +45,6 @@ class Ledger:
         merged = {**self.state, **changes}
         state = {key: value for key, value in merged.items() if value is not None}
         self.entries.append(Entry(began_s, time.time(), state, self.users))
-        self.written.update(changes)
 
     def record_users(self, began_s: float, users: frozenset[str]) -> None:
         self.entries.append(Entry(began_s, time.time(), self.state, users))
@@ -55,7 +52,6 @@ class Ledger:
     def continue_from(self, state: State, users: frozenset[str]) -> None:
         """Records what a disaster or a repair has left, once that has been judged."""
         self.entries.append(Entry(time.time(), time.time(), state, users))
-        self.written = set()
 
     def between(self, start_s: float, end_s: float = math.inf) -> list[Entry]:
         """Returns the entries that may have been the current one at a time in this span."""

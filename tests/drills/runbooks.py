@@ -11,7 +11,7 @@ from tests.drills.bank import TOTAL
 from tests.drills.commands import TIMEOUT_S
 from tests.drills.drill import Drill
 from tests.drills.ledger import REDIS, UNREADABLE, State, require_equal, require_one_of
-from tests.drills.repairs import BackupStop, Loss, Source, merge, return_to_one_moment, vary_backup
+from tests.drills.repairs import Loss, Source, refill_empty_partitions, return_to_one_moment
 from tests.drills.site import Site
 from tests.support.waiting import block_until
 
@@ -29,18 +29,13 @@ def _ordinary_day(drill: Drill) -> State:
     return saved
 
 
-def _doomed_work(drill: Drill, stop: BackupStop) -> State:
+def _doomed_work(drill: Drill) -> State:
     """Makes writes that the cluster will lose. Returns the state that the backup has then."""
     drill.app.work()
     drill.app.leave_traces()
     drill.await_copies()
     drill.end_coverage()
-    recorded = drill.ledger.state
-    if stop in (BackupStop.BEFORE_LOSS, BackupStop.AT_LOSS):
-        drill.stop_backup()
-    if stop is BackupStop.BEFORE_LOSS:
-        drill.app.work()
-    return recorded
+    return drill.ledger.state
 
 
 def _listed(plan: str, effect: str) -> set[int]:
@@ -72,33 +67,15 @@ def _stop_services(drill: Drill) -> None:
         drill.stop_backup()
 
 
-def _merge_beside_the_application(drill: Drill, loss: Loss, stop: BackupStop) -> None:
-    with drill.bank.transferring(drill.main):
-        drill.app.work()
-    if loss.source is Source.ARCHIVE and drill.backup is not None:
-        drill.await_copies()
-        drill.end_coverage()
-        if stop is BackupStop.AFTER_RECOVERY:
-            drill.stop_backup()
-        drill.app.work()  # so that the backup's newest state has keys which are deleted now
-    if loss.partitions:
-        merge(drill, loss)
-
-
-def _repair_and_protect(drill: Drill, loss: Loss, stop: BackupStop, *, merges: bool) -> None:
-    if merges:
-        _merge_beside_the_application(drill, loss, stop)
-    else:
-        return_to_one_moment(drill, loss)
+def _protect_again(drill: Drill) -> None:
     if drill.backup is None:
         drill.start_backup(drill.main)
     drill.start_mirror(overwrite=True)
     drill.finish()
 
 
-def lose_majority(drill: Drill, source: Source, *, nodes: int, merges: bool) -> None:
+def lose_majority(drill: Drill, source: Source, *, nodes: int, refills: bool = False) -> None:
     """One node survives, which has missed the last writes. Of four nodes, it lacks a partition."""
-    stop = vary_backup(drill, source) if merges else BackupStop.NEVER
     drill.set_up(nodes)
     site, shell, ledger = drill.main, drill.shell, drill.ledger
     in_file, survivor = _ordinary_day(drill), drill.random.choice(site.nodes)
@@ -106,18 +83,17 @@ def lose_majority(drill: Drill, source: Source, *, nodes: int, merges: bool) -> 
     with drill.bank.transferring(site):
         site.kill(survivor)
     survived = ledger.state
-    recorded = _doomed_work(drill, stop)
+    recorded = _doomed_work(drill)
     with drill.bank.transferring(site):
         site.lost = [node for node in site.nodes if node != survivor]
         site.kill(*site.lost)
     saved, lost_s = in_file if source is Source.FILE else recorded, time.time()
-    if not merges:
-        _stop_services(drill)
+    _stop_services(drill)
 
     site.cluster.start(survivor, wait=False)
     lost = f"--lost {','.join(site.lost)}"
     plan = shell.run(f"recover {lost} --dry-run --backup survivors.backup {site.flags}").out
-    empty, at_risk = _listed(plan, "have no copy"), _listed(plan, "may lose")
+    empty = _listed(plan, "have no copy")
     assert bool(empty) == (nodes > 3), plan
     _recover(drill, lost)
     found = drill.app.read()
@@ -131,10 +107,9 @@ def lose_majority(drill: Drill, source: Source, *, nodes: int, merges: bool) -> 
         site.cluster.add()
     status = f"rebalance status {site.flags}"
     block_until(lambda: shell.start(status).has_ended(TIMEOUT_S) and _is_settled(drill), "settled")
-    is_saved_newer = source is not Source.FILE
-    partitions = empty if empty and not is_saved_newer else empty | at_risk
-    loss = Loss(lost_s, partitions, source, saved, is_saved_newer)
-    _repair_and_protect(drill, loss, stop, merges=merges)
+    repair = refill_empty_partitions if refills else return_to_one_moment
+    repair(drill, Loss(lost_s, source, saved, empty))
+    _protect_again(drill)
 
 
 def _is_settled(drill: Drill) -> bool:
@@ -143,9 +118,8 @@ def _is_settled(drill: Drill) -> bool:
     return drill.shell.jobs[-1].code == 0
 
 
-def roll_back(drill: Drill, source: Source, *, merges: bool) -> None:
+def roll_back(drill: Drill, source: Source) -> None:
     """All volumes are put back to a copy that lacks the last writes."""
-    stop = vary_backup(drill, source) if merges else BackupStop.NEVER
     drill.set_up(drill.random.choice((1, 1, 3)))
     site, ledger = drill.main, drill.ledger
     volumes, copies = site.cluster.data_dir, drill.shell.folder / "copies"
@@ -157,15 +131,14 @@ def roll_back(drill: Drill, source: Source, *, merges: bool) -> None:
     copied = ledger.entries[-1]
     site.cluster.up()
     drill.change_users(site)
-    saved = _doomed_work(drill, stop)
+    saved = _doomed_work(drill)
     drill.app.stop()
     with drill.bank.transferring(site):
         drill.shell.run(f"backup nightly.backup --force {site.flags}")
         lost_s = time.time()
         site.kill()
     drill.stop_mirror()
-    if not merges:
-        _stop_services(drill)
+    _stop_services(drill)
     for node in site.nodes:
         shutil.rmtree(volumes / node)
         (copies / node).rename(volumes / node)
@@ -176,8 +149,8 @@ def roll_back(drill: Drill, source: Source, *, merges: bool) -> None:
     assert site.guests(drill.shell) == copied.users
     ledger.continue_from(copied.state, copied.users)
     assert drill.bank.total(site) == TOTAL
-    loss = Loss(lost_s, set(range(site.partitions)), source, saved)
-    _repair_and_protect(drill, loss, stop, merges=merges)
+    return_to_one_moment(drill, Loss(lost_s, source, saved))
+    _protect_again(drill)
 
 
 def lose_all_nodes(drill: Drill, source: Source) -> None:

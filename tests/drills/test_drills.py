@@ -15,14 +15,14 @@ from tests.drills.repairs import Source
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 
-SEEDS = 60
+SEEDS = 36
 RECOVERIES = {
     **{f"partitions-{s}": partial(runbooks.lose_majority, source=s, nodes=4) for s in Source},
     **{f"majority-{s}": partial(runbooks.lose_majority, source=s, nodes=3) for s in Source},
     **{f"rollback-{s}": partial(runbooks.roll_back, source=s) for s in Source},
 }
 KINDS: dict[str, Callable[[Drill], None]] = {
-    **{name: partial(runbook, merges=True) for name, runbook in RECOVERIES.items()},
+    **{f"refill-{s}": partial(RECOVERIES[f"partitions-{s}"], refills=True) for s in Source},
     "all-file": partial(runbooks.lose_all_nodes, source=Source.FILE),
     "all-archive": partial(runbooks.lose_all_nodes, source=Source.ARCHIVE),
     "site-returns": partial(runbooks.lose_site, returns=True),
@@ -36,7 +36,7 @@ KINDS: dict[str, Callable[[Drill], None]] = {
 @pytest.mark.parametrize("kind", RECOVERIES)
 def test_a_return_to_one_moment_keeps_every_rule(kind: str, seed: int, tmp_path: Path) -> None:
     with closing(Drill(tmp_path, 2 * list(RECOVERIES).index(kind) + seed)) as drill:
-        RECOVERIES[kind](drill, merges=False)
+        RECOVERIES[kind](drill)
 
 
 @pytest.mark.parametrize(

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import errno
 import os
-import tempfile
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
-from kvstore.cli.backups.restore_missing import _saving_replaced
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.durable import sync_directory
 from kvstore.local import gateways
@@ -88,17 +85,6 @@ def test_the_files_that_retention_deletes_stay_deleted(disk: ImageDisk) -> None:
         store.delete(names[:2])
         cut_power([disk])
         assert [store.has(name) for name in names] == [False, False, True]
-
-
-def test_the_values_that_a_repair_replaces_survive(
-    disk: ImageDisk, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(tempfile, "tempdir", str(disk.folder))
-    with _saving_replaced() as save:
-        save([SimpleNamespace(key=b"key", value=b"the only copy")])
-    cut_power([disk])
-    (saved,) = disk.folder.glob("replaced-*")
-    assert b"the only copy" in saved.read_bytes()
 
 
 def test_a_local_gateway_keeps_its_prefix(disk: ImageDisk, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,6 +9,7 @@ from typing import Final
 from kvstore.backup.reader import BackupReader
 from kvstore.client import AsyncClient
 from kvstore.codec.record import record_expiry_ms, record_value
+from kvstore.datatools.bulk.contents import count_keys
 
 _CLOCK_SLACK_S: Final = 1.0
 
@@ -30,4 +31,4 @@ async def differs_only_by_expiry(client: AsyncClient, path: Path, started_s: flo
                 if not has_expired and found.get(key) != record_value(record):
                     return False
             expected += len(chunk) - len(expiring) + len(found)
-    return await client.count() <= expected
+    return await count_keys(client, expected=expected) <= expected

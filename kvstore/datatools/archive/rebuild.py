@@ -3,7 +3,7 @@
 All files are read and verified before a restore writes its first key.
 
 The file costs temporary disk space, but each key is written once, and `--resume`, `--verify` and
-`--missing-in` need no second implementation.
+`--replace` need no second implementation.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from contextlib import aclosing, contextmanager
 from typing import Final, NamedTuple
 
 from kvstore.client import AsyncClient
-from kvstore.codec.record import Record, decode_record, encode_record
+from kvstore.codec.record import Record, decode_record
 from kvstore.datatools.bulk.pairs import merge_by_key
 from kvstore.datatools.bulk.scratch import scratch_database
 
@@ -34,14 +34,6 @@ class BackupTable:
     def add(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
         """Adds keys with their encoded records, such as a chunk of a BackupReader."""
         self._database.executemany("REPLACE INTO records VALUES (?, ?)", rows)
-
-    def add_keys(self, keys: Iterable[bytes]) -> None:
-        """Adds `keys` with empty records, for callers that only ask whether a key is present."""
-        self.add_values((key, b"") for key in keys)
-
-    def add_values(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
-        """Adds keys with records that have only a value."""
-        self.add((key, encode_record(value, 0, 0, 0)) for key, value in rows)
 
     def remove(self, key: bytes) -> None:
         """Removes `key`, if the table has it."""

@@ -1,8 +1,8 @@
 """Tells a program's data from the keys that locks, mirrors and Redis gateways keep beside them.
 
-Undo, `restore --replace`, the mirror and the repair all ask here, and each decides what to do with
-a kind. A gateway may have any prefix (redis/core/layout.py), so its keys are recognized by their
-shape. A registration, or a lock that a Redis client has made, is an ordinary key with a TTL.
+Undo, `restore --replace` and the mirror all ask here, and each decides what to do with a kind. A
+gateway may have any prefix (redis/core/layout.py), so its keys are recognized by their shape. A
+registration, or a lock that a Redis client has made, is an ordinary key with a TTL.
 """
 
 from __future__ import annotations

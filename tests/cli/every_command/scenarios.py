@@ -105,7 +105,7 @@ WRITES: Final = (
     Scenario("backup out --force", _KEY, ("restore out --check", "contents_hash")),
     Scenario(f"restore saved {_STANDBY}", (*_SAVED, *_EMPTY_STANDBY), _value("1", _STANDBY)),
     Scenario("restore saved --prefix k --replace --yes", (*_SAVED, "put k 2"), _value("1")),
-    Scenario("restore saved --missing-in 0-1", (*_SAVED, "delete k"), _value("1")),
+    Scenario("restore saved --replace --partitions 0-1 --yes", (*_SAVED, "delete k"), _value("1")),
     Scenario(
         "restore saved --users-only",
         (*_USER, *_SAVED, "user remove ada"),

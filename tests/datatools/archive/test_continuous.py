@@ -200,6 +200,14 @@ def test_old_files_go_and_every_listed_time_can_be_restored(
     assert command("restore", str(folder), "--check").code == 0
 
 
+def test_a_start_without_keep_goes_on_with_the_last_period(source, at_source, folder):
+    with backing_up(folder, "--keep=2s", *at_source):
+        block_until((folder / "keep-seconds.txt").exists)
+    with backing_up(folder, *at_source):
+        first = list(folder.glob("bases/*"))
+        block_until(lambda: source.increment("count") and not any(each.exists() for each in first))
+
+
 @pytest.fixture(scope="module")
 def recorded(clusters, tmp_path_factory) -> Path:
     """An archive with one base and several increments."""

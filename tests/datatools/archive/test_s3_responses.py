@@ -110,6 +110,26 @@ def test_aws_region_takes_precedence_as_in_the_aws_cli(bucket, monkeypatch):
         monkeypatch.setenv("AWS_REGION", "eu-north-1")
 
 
+def test_renewed_keys_in_the_credentials_file_are_used_after_a_refusal(
+    bucket, monkeypatch, tmp_path
+):
+    def issue(key):
+        file.write_text(f"[default]\naws_access_key_id = {key}\naws_secret_access_key = secret\n")
+
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(file := tmp_path / "credentials"))
+    issue("expired")
+    with S3Store(URL) as store:
+        issue("renewed")
+        bucket.refusals["PUT"] = error(403, "InvalidAccessKeyId")
+        with pytest.raises(KVStoreError, match="access denied"):
+            store.replace("head", b"1", None)
+        bucket.refusals.clear()
+        store.replace("head", b"1", None)
+    assert "Credential=renewed/" in bucket.last_signature
+
+
 @pytest.mark.process
 async def test_a_backup_restarts_and_deletes_old_files_despite_the_quirks_of_ceph_and_minio(
     bucket, clusters, source, tmp_path

@@ -53,3 +53,11 @@ def test_not_even_force_promotes_a_cluster_that_is_no_standby(sites: Sites, keys
     with pytest.raises(InvalidArgument, match="it is no standby"):
         sites.promote(sites.kv.b, force=True)
     assert sites.contents(sites.kv.b, reserved=True) == keys
+
+
+def test_a_target_is_unused_although_its_gateway_has_subscribers(sites: Sites) -> None:
+    state = b"redis/{channels}/\xffKV\x00notify-keyspace-events/"
+    sites.run(sites.kv.a.put_many(KEYS))
+    sites.run(sites.kv.b.put_many(numbered(3, prefix=state)))
+    sites.mirror_once()
+    assert sites.run(sites.kv.b.get_many(KEYS)) == KEYS

@@ -46,7 +46,7 @@ def outlast_history(sites: Sites) -> None:
 def stop_message(process: Process) -> str:
     with pytest.raises(Diverged) as stopped:
         process.result()
-    assert "--missing-in" not in str(stopped.value)
+    assert "restore --replace" not in str(stopped.value)
     return str(stopped.value)
 
 

@@ -16,7 +16,9 @@ args:
   - {{ $destination | quote }}
   - --metrics-listen=[::]:7010
   {{- range $option, $time := pick .values "interval" "keep" }}
+  {{- if $time }}
   - {{ printf "--%s=%s" $option $time | quote }}
+  {{- end }}
   {{- end }}
 # As variables, these also apply to `kvstore history` and `kvstore undo` in this pod.
 env:
