@@ -37,7 +37,8 @@ NEED_NO_QUOTES = {
     # Options that were quoted before.
     *("connection_options", "cluster", "arguments", "source", "scope", "options", "force", "flag"),
     # Names of nodes and users, addresses, numbers, and the like.
-    *("name", "dead", "node_id", "user", "foreign", "format_ranges", "cursor", "words"),
+    *("name", "dead", "node_id", "user", "foreign", "partitions", "format_ranges"),
+    *("cursor", "words"),
 }
 
 
