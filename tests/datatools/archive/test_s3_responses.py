@@ -118,13 +118,15 @@ def test_renewed_keys_in_the_credentials_file_are_used_after_a_refusal(
 
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(file := tmp_path / "credentials"))
     issue("expired")
     with S3Store(URL) as store:
-        issue("renewed")
         bucket.refusals["PUT"] = error(403, "InvalidAccessKeyId")
-        with pytest.raises(KVStoreError, match="access denied"):
-            store.replace("head", b"1", None)
+        for change in (file.unlink, lambda: issue("renewed")):  # for a while, there are no keys
+            change()
+            with pytest.raises(KVStoreError, match="access denied"):
+                store.replace("head", b"1", None)
         bucket.refusals.clear()
         store.replace("head", b"1", None)
     assert "Credential=renewed/" in bucket.last_signature
