@@ -9,6 +9,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.snapshot.snapshot import AsyncSnapshot
 from kvstore.codec.record import Record
 from kvstore.codec.routing import partition_for
+from kvstore.datatools.bulk.rows import Row, Update
 
 
 @dataclass(slots=True)
@@ -32,6 +33,12 @@ class BackupAge:
     def left_ms(self, ttl_ms: int) -> int:
         """Returns what remains of `ttl_ms`: at least 1, or 0 for a key without a TTL."""
         return ttl_ms and max(1, ttl_ms - self.ms)
+
+    def aged(self, update: Update) -> Update:
+        """Returns `update` with what remains of its TTL, or a delete if nothing does."""
+        if self.has_ended(update.ttl_ms):
+            return Row(update.key, None)
+        return Row(update.key, update.value, self.left_ms(update.ttl_ms))
 
 
 class TtlReader:

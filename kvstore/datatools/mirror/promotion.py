@@ -17,6 +17,7 @@ from kvstore.client.admin.read_only import (
 from kvstore.client.admin.revisions import jump_revisions
 from kvstore.codec.text import prefix_option
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.bulk.ttls import BackupAge
 from kvstore.datatools.mirror.ownership import Ownership, Role
 from kvstore.datatools.mirror.promotion_records import has_other_keys, record_promotion
 from kvstore.datatools.mirror.sides import Warn
@@ -160,7 +161,7 @@ async def _find_strays(target: MirrorTarget, warn: Warn) -> set[bytes]:
     return keys
 
 
-async def finish_restored_standby(client: AsyncClient, warn: Warn) -> None:
+async def finish_restored_standby(client: AsyncClient, warn: Warn, age: BackupAge) -> None:
     """Finishes the increments that a standby's backup has brought, and deletes the mirrors' states.
 
     Otherwise a mirror of the old source could overwrite the cluster.
@@ -169,7 +170,7 @@ async def finish_restored_standby(client: AsyncClient, warn: Warn) -> None:
         if await load_state(client, prefix) is None:
             continue
         target = await _claim(client, prefix, force=True)
-        await _finish_increment(target, force=True)
+        await _finish_increment(target, force=True, age=age)
         if target.state.mark is None:
             warn("the backup is of a standby that had no complete copy of its source")
         await record_promotion(client, prefix, target.state.source)
@@ -234,14 +235,18 @@ def _require_promotable(state: MirrorState) -> None:
 
 
 async def _finish_increment(
-    target: MirrorTarget, *, force: bool, spared: Container[bytes] = ()
+    target: MirrorTarget,
+    *,
+    force: bool,
+    spared: Container[bytes] = (),
+    age: BackupAge | None = None,
 ) -> None:
     """Applies a whole stored increment, and deletes an incomplete one."""
 
     async def unchecked() -> MirrorState:
         return target.state.changed(checked=None)  # nothing will explain these writes any more
 
-    stored = StoredIncrement(target)
+    stored = StoredIncrement(target, age)
     try:
         await stored.finish(unchecked, spared)
     except CorruptionError as problem:

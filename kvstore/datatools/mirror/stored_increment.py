@@ -25,6 +25,7 @@ from kvstore.codec.byteslist import (
     encode_optional_list,
 )
 from kvstore.datatools.bulk.rows import Row, Update
+from kvstore.datatools.bulk.ttls import BackupAge
 from kvstore.datatools.bulk.writer import BATCH_KEYS, in_batches
 from kvstore.datatools.mirror.sides import add_label, label_errors
 from kvstore.datatools.mirror.state import MirrorState
@@ -40,8 +41,10 @@ _LENGTH: Final = struct.Struct("<I")
 class StoredIncrement:
     """Appends to the increment in a standby, applies it, and deletes it."""
 
-    def __init__(self, target: MirrorTarget) -> None:
+    def __init__(self, target: MirrorTarget, age: BackupAge | None = None) -> None:
+        """If a restore has brought the increment, the backup's `age` counts against its TTLs."""
         self._target = target
+        self._age = age
         self._prefix = target.key + b"/9"
         self._chunk_bytes = 0
         self._kept: dict[bytes, bytes] = {}
@@ -74,7 +77,8 @@ class StoredIncrement:
 
         async def wanted() -> AsyncIterator[Sequence[Update]]:
             async for batch in self.batches():
-                yield [each for each in batch if each.key not in spared]
+                updates = batch if self._age is None else map(self._age.aged, batch)
+                yield [each for each in updates if each.key not in spared]
 
         if self._target.state.has_whole_increment:
             await self._target.apply(wanted)

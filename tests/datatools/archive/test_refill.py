@@ -79,9 +79,9 @@ def test_a_refill_leaves_another_interrupted_restore_read_only(restore, source, 
     source.put("key", "1")
 
 
-@pytest.mark.parametrize("loses_root", [False, True])
+@pytest.mark.parametrize(("loses_root", "is_saved"), [(False, True), (True, True), (False, False)])
 def test_a_renamed_collection_is_whole_again_whichever_partition_is_refilled(
-    command, clusters, source, at_source, file, loses_root
+    command, clusters, source, at_source, file, loses_root, is_saved
 ):
     def redis(*requests):
         async def run():
@@ -93,9 +93,10 @@ def test_a_renamed_collection_is_whole_again_whichever_partition_is_refilled(
         return source.locate(key).partition
 
     fields = " ".join(f"f{number} {'x' * 100}" for number in range(200))
-    *_, saved = redis(f"HSET old {fields}", "RENAME old new", "HGETALL new")
+    create = [f"HSET old {fields}", "RENAME old new"]
+    *_, saved = redis(*(create if is_saved else []), "HGETALL new")
     assert command("backup", file, *at_source).code == 0
-    redis("HSET new f0 later f199 later")
+    redis(*([] if is_saved else create), "HSET new f0 later f199 later")
     (of_pages,) = {partition(key) for key in source.scan_keys()} - {partition("redis/0/new")}
     lost = partition("redis/0/new") if loses_root else of_pages
     source.delete_many([key for key in source.scan_keys() if partition(key) == lost])

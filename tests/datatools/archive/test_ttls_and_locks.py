@@ -9,7 +9,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvstore.cli.backups.restore_source import Source, age_of
 from kvstore.datatools.bulk import ttls
+from kvstore.datatools.bulk.rows import Update
+from kvstore.datatools.mirror import stored_increment
+from kvstore.datatools.mirror.state import MirrorState
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -59,6 +63,32 @@ def test_the_age_of_a_backup_counts_against_its_ttls(
     assert ("1 key of the backup expired" in finished.err) == ("ended" not in hours)
     if "--verify" in flags:
         assert json.loads(finished.out)["expired"] == 3 - len(hours)
+
+
+@pytest.mark.parametrize("flags", [("--verify",), REPLACE], ids="".join)
+def test_the_age_also_counts_against_the_increment_that_a_standby_had_yet_to_apply(
+    command, source, target, at_target, back_up, flags
+):
+    hours = {b"lasting": 0, b"valid": 5, b"ended": 1}
+    updates = [Update(key, b"new", 1000 * HOUR_S * each) for key, each in hours.items()]
+    standby = MirrorState(owner="mirror", source="c1", copy_from=None, mark={0: 1}, stored_chunks=1)
+    source.put_many(dict.fromkeys(hours, "old"))
+    source.put(".kvstore-mirror", standby.encode())
+    source.put(".kvstore-mirror/9000000000000", stored_increment._encode(updates))
+    assert command("restore", back_up(), *flags, *at_target).code == 0
+    assert state(target) == {"lasting": (b"new", 0), "valid": (b"new", 3)}
+
+
+def test_the_time_in_which_a_cluster_was_idle_does_not_count_twice(tmp_path):
+    """The TTLs in a state of a continuous backup already lack the time since the last change."""
+    last_change = SimpleNamespace(taken_ms=1000)
+    idle = Source(tmp_path, "", until_ms=5000)
+    assert age_of(idle, last_change, SimpleNamespace(keep_ttls=False)).time_ms == 5000
+
+
+def test_a_clock_that_is_behind_the_backup_lengthens_no_ttl():
+    age = ttls.BackupAge(time.time_ns() // 1_000_000 + 1000 * HOUR_S)
+    assert (age.has_ended(1), age.left_ms(5000)) == (False, 5000)
 
 
 def test_replace_keeps_only_the_renewals_of_the_saved_value(command, source, at_source, back_up):

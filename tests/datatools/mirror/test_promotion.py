@@ -27,6 +27,7 @@ from kvstore import (
 from kvstore.cli.standby.switch_jobs import run_promote
 from kvstore.datatools.bulk import writer
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.bulk.ttls import BackupAge
 from kvstore.datatools.mirror import mirror as mirror_module
 from kvstore.datatools.mirror import stored_increment, updates
 from kvstore.datatools.mirror.mirror import Mirror
@@ -126,7 +127,7 @@ def test_the_standby_of_a_standby_gets_no_half_increment(
 @pytest.mark.usefixtures("small_batches")
 def test_the_restore_of_a_standby_finishes_the_increment_and_ends_the_claim(sites: Sites) -> None:
     kill_in_increment(sites, is_whole=True)
-    sites.run(finish_restored_standby(sites.kv.b, sites.kv.warnings.append))
+    sites.run(finish_restored_standby(sites.kv.b, sites.kv.warnings.append, BackupAge()))
     assert sites.contents(sites.kv.b, reserved=True) == NEW
     start(sites.a)
     with pytest.raises(InvalidArgument, match="it was promoted"):
