@@ -62,6 +62,7 @@ def test_a_node_stays_within_its_budget(nodes: LocalCluster) -> None:
     assert "FAILED_PRECONDITION" in put(nodes, 4, 60, if_absent=True)
     lose_majority(nodes)
     assert "OK" not in put(nodes, 30, 0.2)
+    assert resident_bytes(nodes.status()[0].pid) < 0.6 * BUDGET_BYTES  # failed puts keep no value
 
 
 @pytest.mark.chaos
