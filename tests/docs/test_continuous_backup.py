@@ -37,7 +37,9 @@ def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
             operator.type("kvstore backup mistake.backup")
             for backup, state in (('archive --at "$before"', early), ("mistake.backup", mistaken)):
                 operator.type(f"kvstore restore {backup} --prefix a/ --replace --yes")
-                assert (inside.state(), outside.state()) == (state, later)
+                # The locks of both runs stay as they are.
+                locks = {key: each for key, each in mistaken[0].items() if b"/lock/" in key}
+                assert (inside.state(), outside.state()) == ([state[0] | locks, *state[1:]], later)
         finally:
             with suppress(FileNotFoundError, ProcessLookupError):
                 os.kill(int((tmp_path / "backup.pid").read_text()), signal.SIGKILL)

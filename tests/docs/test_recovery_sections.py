@@ -157,10 +157,11 @@ def test_a_backup_restores_the_lost_writes_of_a_cluster_with_users(tmp_path: Pat
         with operator.client("bank") as kv:
             assert [value for _key, value in kv.scan()] == [b"100", b"1900", b"1000"]
 
-        operator.type("kvstore backup nightly.backup")
         with operator.client("bank") as kv:
+            kv.put_many({f"session/{number}": "valid" for number in range(20)})
+            operator.type("kvstore backup nightly.backup")
             lost = [key for key in kv.scan_keys() if kv.locate(key).partition in (1, 3)]
             kv.delete_many(lost)
             operator.follow(REFILL)
             assert lost
-            assert kv.count() == 3
+            assert kv.count() == 23

@@ -188,7 +188,7 @@ class Drill:
 
     def _flags_of_backup(self) -> str:
         assert self.backup is not None
-        return shlex.join(shlex.split(self.backup.line)[4:])
+        return shlex.join(shlex.split(self.backup.line)[3:])
 
     def _has_recorded_users(self) -> bool:
         files = sorted((self.shell.folder / self.archive).glob("users/*.users"))

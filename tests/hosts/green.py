@@ -107,9 +107,9 @@ def log_busily() -> None:
 if when != "never":
     logged = []
     logging.root.addHandler(SlowHandler())
-    with library.Timeout(30):
+    with Client.from_env(timeout_s=20) as other, library.Timeout(30):
         with kv.lock("lost"):
-            kv.delete("lost")
+            other.delete(f"hosts/{os.getpid()}/lost")
             logger = library.spawn(log_busily)
         result_of(logger)
 

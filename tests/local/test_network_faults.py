@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import select
 import socket
 import subprocess
 import sys
@@ -83,12 +84,13 @@ async def test_a_call_that_outlasts_the_block_is_applied_once(
 def test_other_processes_lose_responses_too(faulty: LocalCluster, kv: Client) -> None:
     url = urlsplit(faulty.start_redis(timeout_s=SHORT_S))
     put = ["put", "command", "1", f"--endpoints={faulty.endpoints}", f"--timeout={SHORT_S}"]
-    with faulty.lose_responses(), socket.create_connection((url.hostname, url.port)) as redis:
-        redis.sendall(b"INCR gateway\r\n")
-        assert subprocess.call([sys.executable, "-m", "kvstore", *put]) == 4
-        assert b"may have been applied" in redis.recv(1000)
-        redis.sendall(b"GET gateway\r\n")
-        assert redis.recv(1000) == b"$1\r\n1\r\n"
+    with socket.create_connection((url.hostname, url.port)) as redis:
+        with faulty.lose_responses():
+            redis.sendall(b"INCR gateway\r\n")
+            assert subprocess.call([sys.executable, "-m", "kvstore", *put]) == 4
+            kv.wait_for("redis/0/gateway")
+            assert select.select([redis], [], [], 0)[0] == []
+        assert redis.recv(1000) == b":1\r\n"
     assert kv.get("command") == b"1"
 
 

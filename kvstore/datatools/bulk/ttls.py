@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from kvstore.client import AsyncClient
-from kvstore.client.snapshot.snapshot import AsyncSnapshot
 from kvstore.codec.record import Record
 from kvstore.codec.routing import partition_for
+
+if TYPE_CHECKING:  # `restore --list` needs no client
+    from kvstore.client import AsyncClient
+    from kvstore.client.snapshot.snapshot import AsyncSnapshot
 from kvstore.datatools.bulk.rows import Row, Update
 
 

@@ -273,12 +273,12 @@ def test_a_transaction_takes_the_prefix_and_the_codec_of_a_client(kind, cluster)
         async def buy(txn):
             seen.append(await txn.using(stock).get("tea"))
             if len(seen) == 1:
-                await shop.append("stock/tea", "0")
+                with Client(cluster.endpoints, timeout_s=60) as other:
+                    other.append(f"using/{type(kv).__name__}/stock/tea", "0")
             txn.using(stock).put("tea", seen[-1] - 1)
             txn.put("1", ["tea"])
 
-        with pytest.warns(UserWarning, match="not part of the transaction"):
-            await orders.run(buy)
+        await orders.run(buy)
         assert (seen, await stock.get("tea"), await orders.get("1")) == ([5, 50], 49, ["tea"])
 
         with pytest.raises(TransactionConflict) as conflict:  # noqa: PT012

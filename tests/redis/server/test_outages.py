@@ -8,6 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore import OutcomeUnknown, TransactionConflict, Unavailable
+from kvstore.client import gateway_hooks
 from kvstore.redis.core.doubts import WritesInDoubt
 from kvstore.redis.server.gateway import RedisGateway
 from kvstore.redis.server.orphans import Orphans
@@ -162,6 +163,26 @@ async def test_a_command_waits_for_the_write_of_a_client_that_has_left(
     assert not waiting.done()
     end.set_result(None)
     await waiting
+
+
+async def test_a_client_that_connects_again_does_not_overtake_its_own_write(
+    gateway: RedisGateway, peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    apply_put = gateway_hooks.apply_put
+
+    async def apply_late(*arguments):
+        await asyncio.sleep(3)
+        return await apply_put(*arguments)
+
+    kv.is_down = False
+    monkeypatch.setattr(gateway_hooks, "apply_put", apply_late)
+    leaver = Peer(gateway)
+    leaver.send("SET a late")
+    await asyncio.sleep(2)
+    leaver.close()
+    assert await peer("DEL a") == 1
+    await asyncio.sleep(2)
+    assert await peer("GET a") is None
 
 
 async def test_a_write_that_is_given_up_while_an_earlier_one_is_settled_stays_in_doubt(
