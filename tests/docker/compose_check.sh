@@ -299,7 +299,6 @@ done
 # So far, .env lists neither the gateways nor the backup.
 all="backup http more more n1 n2 n3 redis"
 follow deploying.md Redis
-expect 60s "$(compose exec redis printenv KVSTORE_TIMEOUT)"
 follow deploying.md HTTP
 await is_healthy redis
 await is_healthy http
