@@ -22,7 +22,12 @@ from kvstore.datatools.archive import names
 from kvstore.datatools.archive.head import HEAD, Head
 from kvstore.datatools.archive.names import Base, Cause, Increment, Interruption
 from kvstore.datatools.archive.recorder import Schedule
-from kvstore.datatools.archive.retention import Ages, delete_before, oldest_needed_base
+from kvstore.datatools.archive.retention import (
+    Ages,
+    delete_before,
+    oldest_needed_base,
+    saved_keep_s,
+)
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.tail import Tail
 from kvstore.datatools.archive.timeline import Period, Timeline
@@ -345,3 +350,10 @@ def test_files_can_be_written_after_a_cleanup_of_empty_directories(tmp_path):
         store.draft_folder.rmdir()
         store.replace("file", b"contents", None)
     assert (tmp_path / "file").read_bytes() == b"contents"
+
+
+@pytest.mark.parametrize("text", ["", "a week", "nan", "inf", "0", "-5"])
+def test_a_damaged_record_of_keep_is_refused(tmp_path, text):
+    (tmp_path / "keep-seconds.txt").write_text(text)
+    with DirectoryStore(tmp_path) as store, pytest.raises(ConfigurationError, match="give --keep"):
+        saved_keep_s(store)
