@@ -149,7 +149,7 @@ def test_a_long_pipeline_keeps_its_order_through_an_outage(site: Site, write: in
     assert site.ask("LRANGE events 0 -1") == [[b"%d" % each for each in range(1000)]]
 
 
-@pytest.mark.parametrize("patience_s", [0.3, 4.9, 7])
+@pytest.mark.parametrize("timeout_s", [0.3, 4.9, 7])
 @pytest.mark.parametrize(
     ("write", "removal"),
     [
@@ -163,7 +163,7 @@ def test_a_long_pipeline_keeps_its_order_through_an_outage(site: Site, write: in
     ids=lambda each: each if isinstance(each, str) else each[0],
 )
 def test_a_write_whose_client_has_left_takes_effect_before_the_next_command_or_never(
-    site: Site, write: list[str], removal: str, patience_s: float
+    site: Site, write: list[str], removal: str, timeout_s: float
 ) -> None:
     """The network delays the request that decides the write, and all its retries."""
     program, name = site.program, removal.replace("FLUSHDB", "- k").split()[1]
@@ -173,8 +173,8 @@ def test_a_write_whose_client_has_left_takes_effect_before_the_next_command_or_n
         return kv_pb2.SECTION_KIND_WRITE in getattr(request, "kinds", ()) and next(writes) <= 0
 
     program.holds = is_deciding
-    site.send(*write, closes_after_s=patience_s)
-    site.stage.wait(patience_s + 0.01)
+    site.send(*write, closes_after_s=timeout_s)
+    site.stage.wait(timeout_s + 0.01)
     peer = site.send(removal, f"EXISTS {name}")
     replies = site.replies(peer, 1)
     program.release()

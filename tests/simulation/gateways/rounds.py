@@ -82,9 +82,9 @@ class Round:
         self._subscribers.append((self._witness, recorder, 0.0))
         workers = self._block_workers(random.choice(self._gateways))
         clients = [
-            self._client(gateway, patience_s)
+            self._client(gateway, timeout_s)
             for gateway in self._gateways
-            for patience_s in (None, None, random.choice((0.3, 0.9, 1.1)) * TIMEOUT_S)
+            for timeout_s in (None, None, random.choice((0.3, 0.9, 1.1)) * TIMEOUT_S)
         ]
         tasks = {
             each.gateway.program.start(self._workload.run(each, lambda: is_over)): each.gateway
@@ -110,9 +110,9 @@ class Round:
         messages = [f"message {n}: {each}" for n, each in enumerate(self._model.messages, 1)]
         return [*map(str, steps), *messages]
 
-    def _client(self, gateway, patience_s=None):
+    def _client(self, gateway, timeout_s=None):
         place = ("near", "far", "witness")[[*self._gateways, self._witness].index(gateway)]
-        self._clients.append(RecordedClient(f"{place}{len(self._clients)}", gateway, patience_s))
+        self._clients.append(RecordedClient(f"{place}{len(self._clients)}", gateway, timeout_s))
         return self._clients[-1]
 
     def _subscribe(self, gateway):
