@@ -17,8 +17,7 @@ from benchmarks.support.local import gather_leaders, pids, plan
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, median_or_zero, write_report
-from kvstore import Client, LocalCluster
-from kvstore.client import ClusterStatus
+from kvstore import Client, ClusterStatus, LocalCluster
 from kvstore.proof.bench.workloads import PUT
 
 FIELDS: Final = ("puts_per_s", "rounds", "messages", "syncs", "node_cpu_us", "client_cpu_us")

@@ -7,8 +7,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from benchmarks.support.procfs import cpu_seconds_of
-from kvstore import Client, LocalCluster
-from kvstore.client import ClusterStatus
+from kvstore import Client, ClusterStatus, LocalCluster
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.workloads import BenchWorkload, key_of
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.dashboard.activity import ClusterActivity, MetricsSample, activity_between

@@ -10,7 +10,7 @@ import pytest_asyncio
 from kvstore.testing.freshness import CLIENT_TIMEOUT_S, EVERYTHING, Freshness
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient
+    from kvstore import AsyncClient
     from kvstore.local import LocalCluster
 
 
@@ -22,7 +22,7 @@ async def kvstore_async_client(
 
     The client runs on pytest-asyncio's event loop for function-scoped fixtures.
     """
-    from kvstore.client import AsyncClient  # noqa: PLC0415 - not before a test asks for it
+    from kvstore import AsyncClient  # noqa: PLC0415 - not before a test asks for it
 
     async with AsyncClient(
         kvstore_cluster.endpoints, timeout_s=CLIENT_TIMEOUT_S, tls=kvstore_cluster.tls

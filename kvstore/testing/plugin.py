@@ -14,7 +14,7 @@ import pytest
 from kvstore.testing.freshness import CLIENT_TIMEOUT_S, EVERYTHING, Freshness
 
 if TYPE_CHECKING:
-    from kvstore.client import Client
+    from kvstore import Client
     from kvstore.local import LocalCluster
 
 _PARTITIONS: Final = 4
@@ -88,7 +88,7 @@ def kvstore_freshness(kvstore_cluster: LocalCluster, pytestconfig: pytest.Config
 @pytest.fixture
 def kvstore_client(kvstore_cluster: LocalCluster, kvstore_freshness: Freshness) -> Iterator[Client]:
     """A Client of `kvstore_cluster`, which is empty when the test begins."""
-    from kvstore.client import Client  # noqa: PLC0415 - only when a test needs it
+    from kvstore import Client  # noqa: PLC0415 - only when a test needs it
 
     with Client(
         kvstore_cluster.endpoints, timeout_s=CLIENT_TIMEOUT_S, tls=kvstore_cluster.tls

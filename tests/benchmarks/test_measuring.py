@@ -20,7 +20,7 @@ from benchmarks.support.local import elections, terms, wait_until_idle
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import Pairs, markdown_table
-from kvstore.client import ClusterStatus, GroupStatus
+from kvstore import ClusterStatus, GroupStatus
 from kvstore.cluster.ids import GroupId
 from tests.support.linux import needs_proc
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.sync import direct
 from kvstore.client.transport import node_health
 from kvstore.net.http2 import calls

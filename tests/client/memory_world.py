@@ -12,7 +12,7 @@ from enum import Enum, auto, unique
 from random import Random
 from typing import Any
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.transport.channel import BATCH, GET_MAP, STATUS
 from kvstore.codec.results import CommandOutcome, encode_refusal
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from kvstore.client import AsyncClient, AsyncScan, AsyncWatch, Client, SyncScan, SyncWatch
+from kvstore import AsyncClient, AsyncScan, AsyncWatch, Client, SyncScan, SyncWatch
 from kvstore.errors import InvalidArgument, Outcome
 from tests.client.background import BackgroundCluster
 from tests.client.bad_arguments import CASES

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from kvstore.client import AsyncClient, Client
+from kvstore import AsyncClient, Client
 from kvstore.errors import ClientClosed, InvalidArgument, LockTimeout
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster

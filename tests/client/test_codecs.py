@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore import Client, Codec, ConditionFailed, InvalidArgument
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient, Client, Codec, ConditionFailed, InvalidArgument
 from tests.client.background import BackgroundCluster
 
 

@@ -7,7 +7,7 @@ import asyncio
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.dispatch import outbox
 from kvstore.errors import (
     ClientClosed,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.node_metrics import NodeMetrics, parse_metrics
 from kvstore.client.metrics import ClientMetrics
 from kvstore.cluster.ids import NodeId

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore import (
+    AsyncClient,
     BatchFailed,
     Client,
     Compare,
@@ -14,7 +15,6 @@ from kvstore import (
     NotANumber,
     Put,
 )
-from kvstore.client import AsyncClient
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster

@@ -10,7 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import cast
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.node_metrics import NodeMetrics, parse_metrics
 from kvstore.client.admin.status import ClusterStatus

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from unittest.mock import AsyncMock, Mock
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.dashboard.observer import ClusterObserver
 from tests.client.fake_cluster import running

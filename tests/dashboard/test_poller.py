@@ -7,7 +7,7 @@ from typing import cast
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.dashboard import poller
 from kvstore.dashboard.observer import ClusterObserver
 from kvstore.dashboard.poller import Poller

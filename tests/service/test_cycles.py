@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.watch.feed import FeedSubscription
 from kvstore.client.watch.subscribers import FeedSubscriber
 from kvstore.client.watch.watch_run import WatchRun

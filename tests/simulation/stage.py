@@ -10,7 +10,7 @@ from functools import partial
 from itertools import count
 from typing import Any, TypeVar
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.dispatch.core import ENDPOINTS_MAX
 from kvstore.cluster.ids import PartitionId, group_of
 from kvstore.cluster.partition.ranges import partition_of_hash

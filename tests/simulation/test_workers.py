@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvstore import UNSET
-from kvstore.client import AsyncClient
+from kvstore import UNSET, AsyncClient
 from kvstore.client.dispatch import tokens
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import SessionReads

@@ -13,8 +13,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from random import Random
 
-from kvstore import AsyncClient, KVStoreError, Outcome
-from kvstore.client import Answer, Consistency
+from kvstore import Answer, AsyncClient, Consistency, KVStoreError, Outcome
 from tests.support.registers import Violation
 
 

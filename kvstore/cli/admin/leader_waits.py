@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.client.admin.catching_up import node_reason
 
 if TYPE_CHECKING:
-    from kvstore.client import LeaderPlacement
+    from kvstore import LeaderPlacement
     from kvstore.client.admin.status import ClusterStatus, NodeStatus
 
 _VOTE_SYNC_MS_MAX: Final = 300

@@ -16,7 +16,7 @@ from kvstore.console.printing import print_message, reporting_applied_write, wri
 from kvstore.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient, ClusterStatus
+    from kvstore import AsyncClient, ClusterStatus
 
 T = TypeVar("T")
 

@@ -6,8 +6,8 @@ import time
 from pathlib import Path
 from typing import Final
 
+from kvstore import AsyncClient
 from kvstore.backup.reader import BackupReader
-from kvstore.client import AsyncClient
 from kvstore.codec.record import record_expiry_ms, record_value
 from kvstore.datatools.bulk.contents import count_keys
 

@@ -33,7 +33,7 @@ from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient
+    from kvstore import AsyncClient
 
 _HOW_TO_START: Final = (
     "Name one with --backup or KVSTORE_BACKUP. To record changes from now on, run kvstore local up"

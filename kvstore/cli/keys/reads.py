@@ -21,7 +21,7 @@ from kvstore.codec.text import to_json
 from kvstore.console.printing import write, write_json, write_table
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient
+    from kvstore import AsyncClient
     from kvstore.codec.record import Record
 
 

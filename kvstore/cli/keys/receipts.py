@@ -16,7 +16,7 @@ from kvstore.console.printing import print_message
 from kvstore.errors import InvalidArgument
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient, Receipt
+    from kvstore import AsyncClient, Receipt
     from kvstore.client.consistency import Level
 
 T = TypeVar("T")
@@ -38,7 +38,7 @@ def consistency_level(args: Namespace) -> Level:
     """Returns the requested consistency level. Raises InvalidArgument."""
     level: str | None = args.consistency
     if args.max_staleness is not None:
-        from kvstore.client import Stale  # noqa: PLC0415 - seldom
+        from kvstore import Stale  # noqa: PLC0415 - seldom
 
         if level not in (None, "stale"):
             raise InvalidArgument("--max-staleness is for --consistency stale only")

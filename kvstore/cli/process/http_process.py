@@ -11,10 +11,10 @@ from typing import Final
 
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
+from kvstore import AsyncClient
 from kvstore.cli.options import Options
 from kvstore.cli.process.gateway_process import GatewayProcess, run_gateway
 from kvstore.cli.service import ServicePort
-from kvstore.client import AsyncClient
 from kvstore.client.dispatch.core import parsed_endpoints
 from kvstore.client.transport.channel import DirectChannel
 from kvstore.client.transport.connection import ConnectionPool

@@ -24,7 +24,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.parsing.values import parse_size
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient
+    from kvstore import AsyncClient
     from kvstore.proof.bench.load import LoadPlan
     from kvstore.proof.bench.outcome import LoadResult
 

@@ -11,12 +11,12 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from kvstore import AsyncClient
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
 from kvstore.cli.service import as_service
 from kvstore.cli.standby.overwrite import confirm_overwrite
-from kvstore.client import AsyncClient
 from kvstore.client.admin.read_only import read_only_prefixes
 from kvstore.codec.text import to_json
 from kvstore.console.printing import OutputLost, counted, print_message, shortened

@@ -6,11 +6,11 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
+from kvstore import AsyncClient
 from kvstore.cli.top.screen import Screen
 from kvstore.cli.top.top_figures import TopFrame
 from kvstore.cli.top.top_layout import render_frame
 from kvstore.cli.top.top_poller import TopPoller
-from kvstore.client import AsyncClient
 from kvstore.client.admin.hot_keys import HotBy
 
 _HOT_BY: Final[dict[str, HotBy]] = {"r": "reads", "w": "writes", "b": "bytes"}

@@ -8,12 +8,12 @@ import sys
 from datetime import UTC, datetime
 from typing import Final
 
+from kvstore import AsyncClient
 from kvstore.cli.admin.hot import hot_key_record
 from kvstore.cli.keys.ranges import write_nonblocking
 from kvstore.cli.options import as_record
 from kvstore.cli.top.top_figures import TopFrame, build_frame
 from kvstore.cli.top.top_layout import FIXED_LINES, render_frame
-from kvstore.client import AsyncClient
 from kvstore.client.admin.hot_keys import LIMIT_MAX, HotBy
 from kvstore.console.printing import json_line
 from kvstore.dashboard.observer import ClusterObserver

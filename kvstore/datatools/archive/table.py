@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Final, NamedTuple
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.codec.record import Record, decode_record
 from kvstore.datatools.bulk.pairs import merge_by_key
 from kvstore.datatools.bulk.scratch import scratch_database

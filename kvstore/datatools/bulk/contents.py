@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import aclosing
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.datatools.bulk.rows import is_gateway_state
 
 

@@ -10,7 +10,7 @@ from kvstore.codec.record import Record
 from kvstore.codec.routing import partition_for
 
 if TYPE_CHECKING:  # `restore --list` needs no client
-    from kvstore.client import AsyncClient
+    from kvstore import AsyncClient
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
 from kvstore.datatools.bulk.rows import Row, Update
 

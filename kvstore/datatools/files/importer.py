@@ -23,7 +23,7 @@ from kvstore.errors import (
 from kvstore.redis.write_order import Step
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient
+    from kvstore import AsyncClient
 
 _READ_AHEAD_BYTES: Final = 8 << 20
 """Enough for a batch of large values to keep several leaders busy."""

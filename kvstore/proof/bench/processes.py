@@ -17,7 +17,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.errors import KVStoreError, Unavailable
 from kvstore.proof.bench.load import LoadPlan, LoadRunner
 from kvstore.proof.bench.outcome import LoadResult

@@ -24,7 +24,7 @@ from kvstore.proof.bench.generators import (
 )
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient
+    from kvstore import AsyncClient
 
 SCAN_ENTRIES_MAX: Final = 100
 KEY_PREFIX: Final = b"bench/"

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final, Self
 
-from kvstore.client import Client, Consistency
+from kvstore import Client, Consistency
 from kvstore.client.consistency import Level
 from kvstore.codec.record import Record
 from kvstore.proof.workloads.session import WorkloadSession

@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Final, cast
 
-from kvstore.client import AsyncClient, Client
+from kvstore import AsyncClient, Client
 from kvstore.client.sync.threads import connect_like
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.errors import KVStoreError

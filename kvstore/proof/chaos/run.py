@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.durable import write_durably
 from kvstore.errors import KVStoreError, Unavailable
 from kvstore.proof.chaos.fault_runner import FaultRunner

@@ -9,7 +9,7 @@ from enum import Enum, auto, unique
 from pathlib import Path
 from typing import Any, ClassVar, Final, NoReturn
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.errors import InvariantViolation
 from kvstore.proof.chaos.leftovers import Leftovers

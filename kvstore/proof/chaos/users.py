@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.access import UserManager
 from kvstore.durable import write_durably
 from kvstore.proof.chaos.recorder import ChaosRecorder

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.catching_up import entries_behind
 from kvstore.client.admin.status import ClusterStatus, GroupStatus
 from kvstore.codec.routing import partition_for

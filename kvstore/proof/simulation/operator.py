@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.reshaping import ShapeChange
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.errors import STILL_HOLDS

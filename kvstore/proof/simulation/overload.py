@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.errors import KVStoreError
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.runtime.cpu import ALL_WORK

@@ -10,7 +10,7 @@ from contextlib import aclosing
 from random import Random
 from typing import Final
 
-from kvstore.client import Get, Increment
+from kvstore import Get, Increment
 from kvstore.codec.record import Record
 from kvstore.proof.judge.operation import OpKind
 from kvstore.proof.workloads.session import WorkloadSession

@@ -6,7 +6,7 @@ import asyncio
 from random import Random
 from typing import Final
 
-from kvstore.client import Consistency, Stale
+from kvstore import Consistency, Stale
 from kvstore.proof.judge.operation import OpKind
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.workload import Workload

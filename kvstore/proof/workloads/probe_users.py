@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from kvstore.client import AsyncClient, Consistency, Receipt
+from kvstore import AsyncClient, Consistency, Receipt
 from kvstore.client.admin.access import UserManager
 from kvstore.errors import (
     InvalidArgument,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from kvstore.client import Consistency
+from kvstore import Consistency
 from kvstore.codec.record import Record
 from kvstore.proof.judge.operation import OpKind
 from kvstore.proof.workloads.session import WorkloadSession, draw_consistency

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.errors import KVStoreError
 
 PROMISE: Final = "service"

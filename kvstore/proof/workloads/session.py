@@ -14,7 +14,7 @@ from itertools import count
 from random import Random
 from typing import Any, Final
 
-from kvstore.client import AsyncClient, Consistency, Receipt, Stale
+from kvstore import AsyncClient, Consistency, Receipt, Stale
 from kvstore.client.consistency import Level
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, InvalidArgument, KVStoreError, Outcome

@@ -8,7 +8,7 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from kvstore.client import Consistency
+from kvstore import Consistency
 from kvstore.codec.tokens import encode_session_token
 from kvstore.errors import InvalidArgument
 from kvstore.proof.judge.finding import Violation

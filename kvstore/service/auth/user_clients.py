@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.base import started_dispatcher
 from kvstore.security.login import Login, forwarding_login
 from kvstore.service.auth.caller_context import CALLER_CONTEXT

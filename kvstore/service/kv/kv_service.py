@@ -8,7 +8,7 @@ from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb

@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.base import ensure_connected
 from kvstore.client.consistency import Receipt
 from kvstore.codec.limits import MESSAGE_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT, check_scan_bound

@@ -11,7 +11,7 @@ from asyncio import Future
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.base import started_dispatcher
 from kvstore.client.consistency import Consistency, Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher

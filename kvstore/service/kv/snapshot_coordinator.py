@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Container
 from typing import Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.snapshot.coordinator import NODE_WAIT_S_MAX
 from kvstore.client.snapshot.steps import STEP_S_MAX, AttemptFailed, check_leaders, pause_and_open
 from kvstore.client.snapshot.views import SNAPSHOT, SnapshotViews

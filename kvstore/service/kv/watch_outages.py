@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.base import ensure_connected
 from kvstore.client.dispatch.deadlines import set_idle_timeout
 from kvstore.client.dispatch.dispatcher import Dispatcher

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import ClusterStatus, GroupStatus, NodeStatus
+from kvstore import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.client.explanation import explain_key
 from kvstore.cluster.ids import GroupId, NodeId, ReplicaId
 from kvstore.codec.tokens import encode_session_token

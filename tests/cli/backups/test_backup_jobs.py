@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvstore import AsyncClient
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupWriter
 from kvstore.cli.backups.backup_jobs import write_backup
@@ -22,7 +23,6 @@ from kvstore.cli.backups.restore_jobs import (
     summarize_cluster,
 )
 from kvstore.cli.backups.restore_verify import differs_only_by_expiry
-from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import decode_record
 from kvstore.datatools.files.importer import Importer

@@ -14,7 +14,7 @@ from kvstore.datatools.files.importer import Importer
 from kvstore.errors import BatchFailed, InvalidArgument, OutcomeUnknown
 
 if TYPE_CHECKING:
-    from kvstore.client import AsyncClient
+    from kvstore import AsyncClient
 
 
 class FakeClient:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import grpc
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin import backup
 from kvstore.client.admin.backup import RESTARTS_MAX, PartitionRestart
 from kvstore.codec.backup import SectionEnd, SectionStart, decode_rows, encode_rows

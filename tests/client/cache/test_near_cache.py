@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient, Client, Codec, Consistency, Stale
+from kvstore import AsyncClient, Client, Codec, Consistency, Stale
 from kvstore.client.cache import near_cache, near_stream
 from kvstore.client.cache.near_stream import InvalidationStream
 from kvstore.client.consistency import Level

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient, Consistency, Seen, Stale
+from kvstore import AsyncClient, Consistency, Seen, Stale
 from kvstore.codec.read_level import decode_level_read
 from kvstore.codec.tokens import encode_session_token
 from kvstore.errors import InvalidArgument, Unavailable

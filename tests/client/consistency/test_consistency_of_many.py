@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import AsyncClient, Client, Consistency, Receipt, Seen, Stale
+from kvstore import AsyncClient, Client, Consistency, Receipt, Seen, Stale
 from kvstore.codec.read_level import split_bound
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2

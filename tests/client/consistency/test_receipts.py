@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import AsyncClient, Client, Consistency, Get, Put, Receipt, Stale
+from kvstore import AsyncClient, Client, Consistency, Get, Put, Receipt, Stale
 from kvstore.errors import ConditionFailed, InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake

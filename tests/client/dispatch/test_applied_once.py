@@ -12,7 +12,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.codec.command import decode_command
 from kvstore.errors import KVStoreError, Outcome
 from tests.client.memory_world import CallFault, World

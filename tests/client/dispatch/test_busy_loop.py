@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.errors import OutcomeUnknown
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.codec.byteslist import encode_positions
 from kvstore.errors import PermissionDenied
 from kvstore.generated.kvstore.v1 import kv_pb2

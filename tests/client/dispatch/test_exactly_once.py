@@ -9,7 +9,7 @@ from random import SystemRandom
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.codec.command import decode_command
 from kvstore.codec.tokens import encode_session_token
 from kvstore.errors import (

@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvstore import InvalidArgument, Stale, Unavailable
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient, InvalidArgument, Stale, Unavailable
 from kvstore.client.dispatch import call_size
 from kvstore.client.dispatch import dispatcher as dispatch
 from kvstore.codec.change import ChangeResult, ChangeStatus, encode_change_result

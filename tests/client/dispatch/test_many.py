@@ -10,7 +10,7 @@ from unittest import mock
 import grpc
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.dispatch import many, outbox
 from kvstore.errors import (
     BatchFailed,

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvstore.client import AsyncClient, Receipt, Stale, Touch
+from kvstore import AsyncClient, Receipt, Stale, Touch
 from kvstore.codec.byteslist import decode_optional_list, encode_optional_list
 from kvstore.codec.limits import Limits
 from kvstore.codec.read_level import split_bound, with_bound

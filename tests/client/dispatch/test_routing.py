@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.dispatch.routing import MergedScanRoute
 from kvstore.client.transport import map_refresh as refresh
 from kvstore.codec.merged_page import Fallback

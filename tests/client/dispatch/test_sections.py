@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.codec.limits import Limits
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument, Outcome

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.errors import OutcomeUnknown
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import FakeCluster

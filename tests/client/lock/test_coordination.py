@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.client import AsyncClient, Client, Codec
+from kvstore import AsyncClient, Client, Codec
 from kvstore.client.lock.lock import Lock
 from kvstore.errors import (
     ClientClosed,

@@ -10,7 +10,7 @@ from random import Random
 import grpc
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.lock.lock import Lock
 from kvstore.codec.change import Fence
 from kvstore.errors import (

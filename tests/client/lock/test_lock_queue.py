@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.lock import lock_wait
 from kvstore.client.lock.lock import Lock
 from kvstore.client.lock.lock_events import HandoverWatch

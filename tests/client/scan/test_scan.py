@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.scan.ranges import parse_range, prefix_end
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.scan import range_ops as sweeps
 from kvstore.client.scan import scan as scan_module
 from kvstore.codec.scan import ViewAction, decode_page

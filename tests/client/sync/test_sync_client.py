@@ -15,8 +15,7 @@ from functools import partial
 
 import pytest
 
-from kvstore import Codec, Compare, DeadlineExceeded, Get, Put
-from kvstore.client import Client
+from kvstore import Client, Codec, Compare, DeadlineExceeded, Get, Put
 from kvstore.client.sync.background import SCAN_STEP
 from kvstore.errors import (
     ClientClosed,

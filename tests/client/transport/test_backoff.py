@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.dispatch.outbox import QueueState
 from kvstore.client.dispatch.responses import REDIRECTS_MAX
 from kvstore.client.transport.map_refresh import INTERVAL_S_MIN, MapRefresher

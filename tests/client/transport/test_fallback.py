@@ -15,7 +15,7 @@ from typing import Any, cast
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT
 from kvstore.client.transport.channel import STATUS, Channel
 from kvstore.client.transport.connection import HEAD_START_S, RETRY_DIRECT_S, ConnectionPool

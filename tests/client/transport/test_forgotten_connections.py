@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.transport.channel import DirectChannel
 from kvstore.net.http2 import dialer, keep_alive
 from tests.client.fake_cluster import FakeCluster

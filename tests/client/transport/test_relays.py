@@ -13,8 +13,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from structlog.testing import capture_logs
 
-from kvstore import PermissionDenied
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient, PermissionDenied
 from kvstore.client.transport.channel import STATUS, DirectChannel
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.relays import RelayedRoute, RelaySearch

@@ -10,7 +10,7 @@ from random import Random
 import grpc
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.transport.retry import PUSHBACK_S_MAX, RetryVerdict, classify_error
 from kvstore.errors import (
     InvalidArgument,

@@ -6,8 +6,7 @@ import asyncio
 
 import pytest
 
-from kvstore import AsyncTransaction
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient, AsyncTransaction
 from kvstore.client.txn import key_queue as turns
 from kvstore.client.txn.key_queue import KeyQueues, KeyQueueTurn
 from tests.support.turns import settled

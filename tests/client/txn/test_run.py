@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore import (
+    AsyncClient,
     AsyncTransaction,
     Client,
     ConditionFailed,
@@ -18,7 +19,6 @@ from kvstore import (
     OutcomeUnknown,
     TransactionConflict,
 )
-from kvstore.client import AsyncClient
 from kvstore.client.txn import state
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster

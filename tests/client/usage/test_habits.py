@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.client import AsyncClient, Client
+from kvstore import AsyncClient, Client
 
 
 @pytest.mark.parametrize("kind", [AsyncClient, Client])

@@ -9,8 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvstore import AsyncWatch, Change, ChangeKind, HistoryGone, Unavailable
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient, AsyncWatch, Change, ChangeKind, HistoryGone, Unavailable
 from kvstore.client.watch import initial_scan as snapshot
 from kvstore.codec.scan import Page
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.watch.feed import WAIT_MS
 from kvstore.client.watch.feeds import ClientFeeds
 from kvstore.client.watch.poll import SUGGESTED_MS_MAX, TIMEOUT_MARGIN_S, PollThrottle

@@ -6,8 +6,7 @@ import asyncio
 
 import pytest
 
-from kvstore import DeadlineExceeded
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient, DeadlineExceeded
 from kvstore.client.watch.wait_for import Until
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client.fake_cluster import Context, FakeCluster, FakeNode

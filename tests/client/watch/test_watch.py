@@ -9,6 +9,7 @@ import weakref
 import pytest
 
 from kvstore import (
+    AsyncClient,
     AsyncWatch,
     Change,
     ChangeKind,
@@ -18,7 +19,6 @@ from kvstore import (
     InvalidArgument,
     Unavailable,
 )
-from kvstore.client import AsyncClient
 from kvstore.client.watch.feed import FeedSubscription
 from tests.client.fake_cluster import FakeCluster
 

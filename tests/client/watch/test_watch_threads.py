@@ -9,8 +9,7 @@ from itertools import islice
 
 import pytest
 
-from kvstore import ClientClosed, SyncWatch
-from kvstore.client import Client
+from kvstore import Client, ClientClosed, SyncWatch
 from tests.client.background import BackgroundCluster
 from tests.client.sync.test_forks import run
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.status import NodeStatus
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.target import ClockMove, ClusterPart

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvstore.client import Client
+from kvstore import Client
 from kvstore.errors import Unavailable
 from kvstore.local import LocalCluster
 from kvstore.net.http2 import frames

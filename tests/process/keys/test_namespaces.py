@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.errors import KVStoreError, Unavailable
 from kvstore.proof.chaos import NetworkKind, commands
 from kvstore.proof.chaos.local_target import LocalTarget

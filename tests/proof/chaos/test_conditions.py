@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.recorder import HISTORY_FILE, ChaosRecorder
 from kvstore.proof.judge.history import History

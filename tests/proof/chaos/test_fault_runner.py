@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.errors import Unavailable
 from kvstore.proof.chaos.fault_runner import FaultRunner

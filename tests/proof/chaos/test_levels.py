@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import Answer, AsyncClient, Consistency, Receipt, Stale
+from kvstore import Answer, AsyncClient, Consistency, Receipt, Stale
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed
 from kvstore.proof.chaos.recorder import HISTORY_FILE, ChaosRecorder

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import AsyncClient, Consistency, Receipt
+from kvstore import AsyncClient, Consistency, Receipt
 from kvstore.errors import (
     ConditionFailed,
     Fenced,

@@ -7,7 +7,7 @@ from importlib.metadata import version
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.local import LocalCluster
 from kvstore.proof.chaos import watcher
 from kvstore.proof.judge.call import Feature

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvstore.client import Consistency, Receipt
+from kvstore import Consistency, Receipt
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge

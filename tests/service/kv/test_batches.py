@@ -7,7 +7,7 @@ from typing import cast
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import encode_list
 from kvstore.codec.command import OperationKind, encode_command

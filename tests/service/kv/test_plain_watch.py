@@ -11,7 +11,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv import plain_watch, watch_outages

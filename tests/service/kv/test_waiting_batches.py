@@ -9,7 +9,7 @@ from typing import cast
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb

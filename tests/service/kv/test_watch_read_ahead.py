@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.watch.watch import run_of
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv import plain_watch, watch_read_ahead

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.simulation.stage import Holds, Program, Stage
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.transport.channel import Channel, DirectChannel, OpenChannel
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.plan import HOST, free_ports

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.errors import KVStoreError
 from kvstore.proof.judge.finding import Violation

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from kvstore.client import Consistency, Receipt
+from kvstore import Consistency, Receipt
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.operation import READ_KINDS, Operation, OpKind, OpOutcome

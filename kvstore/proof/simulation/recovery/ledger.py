@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.consistency import Receipt
 from kvstore.cluster.ids import Index, PartitionId, group_of
 from kvstore.cluster.partition.ranges import partition_of_hash

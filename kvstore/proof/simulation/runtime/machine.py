@@ -7,7 +7,7 @@ from functools import partial
 from random import Random
 from typing import Final, Protocol
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.proof.simulation.runtime.channel import SimulatedChannel
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.proof.simulation.runtime.network import SimulatedNetwork

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any, Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.errors import (

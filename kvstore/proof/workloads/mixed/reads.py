@@ -6,7 +6,7 @@ import asyncio
 from contextlib import aclosing, suppress
 from typing import Any, Final
 
-from kvstore.client import Consistency, Receipt, Stale
+from kvstore import Consistency, Receipt, Stale
 from kvstore.client.consistency import Level
 from kvstore.codec.backup import SectionStart, decode_rows
 from kvstore.codec.record import Record, decode_record

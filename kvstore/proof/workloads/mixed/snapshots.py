@@ -10,7 +10,7 @@ import asyncio
 from contextlib import aclosing
 from typing import Final
 
-from kvstore.client import AsyncClient
+from kvstore import AsyncClient
 from kvstore.client.admin.backup import BackupRestart, snapshot_events
 from kvstore.codec.backup import SectionStart, decode_rows
 from kvstore.codec.record import Record, decode_record

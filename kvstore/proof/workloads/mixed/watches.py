@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import aclosing
 from typing import Final
 
-from kvstore.client import Receipt
+from kvstore import Receipt
 from kvstore.client.watch.change import Change
 from kvstore.client.watch.watch import AsyncWatch
 from kvstore.errors import HistoryGone
