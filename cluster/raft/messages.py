@@ -70,6 +70,8 @@ class VoteResponse:
     term: Term
     granted: bool
     pre_vote: bool = False
+    estimate_ms: int = 0
+    """The voter's estimate of the partition's clock, or 0. Only hosts set and read it."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from types import TracebackType
 from typing import Final
@@ -22,6 +22,7 @@ from kvstore.codec.limits import KEYS_PER_READ_MAX
 from kvstore.codec.peer.host_messages import KeepAliveReply
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import Admission
+from kvstore.replica.downtime import ClockStore, is_skip
 from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.replica import Replica
 from kvstore.replica.space import SpaceMonitor
@@ -60,6 +61,7 @@ class Stores:
     """The rate limit for all snapshots that this node sends, taken together."""
     logs_bytes: int = 1 << 40
     """The memory that the groups' logs share while their entries wait to be applied."""
+    clocks: ClockStore = field(default_factory=ClockStore)
 
 
 @dataclass(frozen=True, slots=True)
@@ -393,8 +395,10 @@ class PeerOutbox:
 
 
 def has_payload(message: PeerMessage) -> bool:
-    """Whether `message` carries a non-empty log entry."""
-    return isinstance(message, AppendRequest) and any(entry.data for entry in message.entries)
+    """Whether `message` carries a non-empty log entry, other than the skip of a downtime."""
+    return isinstance(message, AppendRequest) and any(
+        entry.data and not is_skip(message.entries, at) for at, entry in enumerate(message.entries)
+    )
 
 
 @dataclass(slots=True)

@@ -3,7 +3,8 @@
 A partition's clock is recorded in its log (storage/state/expiry.py). The leader advances it by the
 node's monotonic clock, so a key expires early only if that clock runs fast or jumps. Without a
 leader the clock stands still, and a new leader resumes from the time in the log. A leader therefore
-logs the time periodically, as long as any key has a TTL.
+logs the time periodically, as long as any key has a TTL. After a long downtime, a new leader skips
+to a later time (downtime.py).
 
 Many keys may expire at once, and they are removed gradually. No request waits for that backlog: if
 a read or a write depends on an expired key, that key's expiry is logged first. The response is then
@@ -34,6 +35,7 @@ from kvstore.codec.steps import keys_of
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.allowance import TickAllowance
+from kvstore.replica.downtime import Downtimes
 from kvstore.replica.part import HostPart
 from kvstore.replica.pending_ttls import KeyExpiry, PendingTtls, prepared_expiries
 from kvstore.replica.replica import Replica
@@ -87,10 +89,15 @@ class KeyExpirer(HostPart):
     """Advances the clocks of the partitions led here, and proposes the expiry of their keys."""
 
     def __init__(
-        self, shared: HostContext, reservations: Reservations, keeps_up: Callable[[], bool]
+        self,
+        shared: HostContext,
+        reservations: Reservations,
+        downtimes: Downtimes,
+        keeps_up: Callable[[], bool],
     ) -> None:
         """`keeps_up` returns whether the log and the engine can take more writes."""
         self._keeps_up = keeps_up
+        self._downtimes = downtimes
         self._allowance = TickAllowance(shared.stores.engine)
         self._space = shared.space
         self._headers = shared.stores.headers
@@ -120,6 +127,8 @@ class KeyExpirer(HostPart):
             leader_term = self._leader_terms[replica.group] = _TermExpiries(
                 term, applied_clock_ms, now_ms
             )
+            if replica.is_newly_elected:
+                self._skip_downtime(replica, leader_term)
         # The replica may since have applied a later time that an earlier leader logged.
         leader_term.clock_ms = max(
             applied_clock_ms, leader_term.clock_ms + now_ms - leader_term.since_ms
@@ -130,6 +139,22 @@ class KeyExpirer(HostPart):
     def clock_ms(self, replica: Replica) -> int:
         """Returns the time by which the partition measures TTLs. `replica` must be the leader."""
         return self._leader_term(replica).clock_ms
+
+    def on_elected(self, replica: Replica) -> None:
+        """Starts the clock of the new leader `replica`, which may have a downtime to skip."""
+        if self._downtimes.estimate_ms(replica.group):
+            self._leader_term(replica)
+
+    def _skip_downtime(self, replica: Replica, leader_term: _TermExpiries) -> None:
+        """Advances the clock of the newly elected `replica` past a downtime, and logs the time.
+
+        The entry travels and commits with the term's first one, for which all reads wait.
+        """
+        first_ms = self._downtimes.first_time_ms(replica)
+        if first_ms > leader_term.clock_ms:
+            leader_term.clock_ms = first_ms
+            with contextlib.suppress(ProposalRefused):
+                self._propose_expiry(replica, [], first_ms)
 
     def _propose_expiry(self, replica: Replica, due: Sequence[KeyExpiry], clock_ms: int) -> Index:
         """Proposes a log entry that expires the keys in `due`.
@@ -193,6 +218,8 @@ class KeyExpirer(HostPart):
             return command
         has_ttls = not state.expiries.is_empty
         is_new_leader = state.term != replica.core.term
+        if is_new_leader:
+            self.on_elected(replica)  # a skip precedes the first write
         if has_ttls or is_new_leader or replica.group in self._pending or len(state.intents):
             if not reads_keys(command):
                 self._expire_before_puts(replica, state, command)
@@ -338,7 +365,8 @@ class KeyExpirer(HostPart):
             elif not is_recent:
                 early.append(replica)
             if due:
-                self._late_ms = max(self._late_ms, clock_ms - due[0][1])
+                since_ms = max(due[0][1], self._downtimes.resumed_ms(replica.group))
+                self._late_ms = max(self._late_ms, clock_ms - since_ms)
             if due and len(due) == budget:
                 self._turn = position + 1
             budget -= len(due)

@@ -17,6 +17,7 @@ from kvstore.replica.disk.range_reads import RangeReads
 from kvstore.replica.disk.read_ahead import ReadAhead
 from kvstore.replica.disk.waits import DiskWaits
 from kvstore.replica.disk.write_gate import WriteGate
+from kvstore.replica.downtime import Downtimes
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.log.log_pipeline import LogPipeline, PendingReady
 from kvstore.replica.old_results import IdleResultCleaner
@@ -70,8 +71,10 @@ class HostParts:
     ) -> None:
         """`read` submits a linearizable read. `propose` proposes an internal command."""
         stores, keeps_up = shared.stores, self._keeps_up
+        fail = shared.guard.fail
+        downtimes = self.downtimes = Downtimes(stores.clocks, stores.log_worker, fail)
         self.pipeline: Final = LogPipeline(
-            stores.log, stores.log_worker, callbacks.on_persisted, shared.guard.fail
+            stores.log, stores.log_worker, callbacks.on_persisted, fail, downtimes.save_changes
         )
         self.prefetcher: Final = Prefetcher(shared)
         self.range_reads: Final = RangeReads(shared)
@@ -83,7 +86,7 @@ class HostParts:
         self.checks: Final = LeadershipChecks(shared, callbacks.on_reads_confirmed)
         reservations = Reservations(shared)
         self.pauses: Final = WritePauses(shared)
-        self.expirer: Final = KeyExpirer(shared, reservations, keeps_up)
+        self.expirer: Final = KeyExpirer(shared, reservations, downtimes, keeps_up)
         write_gate = WriteGate(shared, self.prefetcher, self.expirer.checks_ttls)
         self.proposer: Final = Proposer(
             shared, self.checks, self.expirer, reservations, write_gate, self.applies.is_overloaded
@@ -95,7 +98,7 @@ class HostParts:
             self.scan_views, self.expirer, self.intent_reads, self.read_budget
         )
         self.follower_reads: Final = FollowerReads(shared, random, read, catch_up, self.gate)
-        histories = HistoryRetention(shared, self.expirer, history, keeps_up)
+        histories = HistoryRetention(shared, self.expirer, downtimes, history, keeps_up)
         self.feeds: Final = PartitionFeeds(
             shared, hooks.call_soon, catch_up, histories, self.range_reads, keeps_up
         )
@@ -115,7 +118,7 @@ class HostParts:
             *(self.pipeline, callbacks.loop, self.scrubber, self.expirer, histories),
             IdleResultCleaner(shared, propose),
             *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
-            *(self.merged_scans, self.prefetcher, self.range_reads, self.disk_waits),
+            *(self.merged_scans, self.prefetcher, self.range_reads, self.disk_waits, downtimes),
         ]
         """The order in which the host ticks, drops and closes its parts."""
 

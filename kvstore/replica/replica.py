@@ -134,6 +134,11 @@ class Replica:
         return len(self.waiting_writes) + len(self._proposed) + reads
 
     @property
+    def is_newly_elected(self) -> bool:
+        """Whether this replica leads, and the first entry of its term has not left the core yet."""
+        return self._was_leader_in != self.core.term and self.is_leader
+
+    @property
     def is_awaited(self) -> bool:
         """Whether committed entries must be applied without delay.
 

@@ -15,10 +15,11 @@ amount of work, not with the number of groups. Applying and reading each have a 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, GroupId
-from kvstore.cluster.raft.messages import Entry, Message, SnapshotRequest
+from kvstore.cluster.raft.messages import Entry, Message, SnapshotRequest, VoteResponse
 from kvstore.replica.context import HostContext
 from kvstore.replica.log.log_pipeline import PendingReady
 from kvstore.replica.part import HostPart
@@ -119,6 +120,8 @@ class Rounds(HostPart):
         Enforces invariant L1 of docs/internals/protocols.md.
         """
         group, core = replica.group, replica.core
+        if replica.is_newly_elected:
+            self.parts.expirer.on_elected(replica)
         ready = core.ready(now_us, not self.applies.has_backlog(group))
         in_doubt = replica.on_ready(ready)
         if in_doubt:
@@ -133,6 +136,7 @@ class Rounds(HostPart):
             self.parts.receiver.discard_unneeded(group)
         if ready.entries:
             replica.log.append(ready.entries)
+            self.parts.downtimes.on_appended(group, ready.entries)
         if ready.messages:
             self._send(replica, ready.messages)
         settled = self.pipeline.add(group, ready)
@@ -151,6 +155,9 @@ class Rounds(HostPart):
         for message in messages:
             if isinstance(message, SnapshotRequest):
                 self.parts.sender.begin(replica, message)
+            elif isinstance(message, VoteResponse):
+                estimate_ms = self.parts.downtimes.estimate_ms(replica.group)
+                self._outbox.add(replica.group, replace(message, estimate_ms=estimate_ms))
             else:
                 self._outbox.add(replica.group, message)
 
@@ -240,6 +247,8 @@ class Rounds(HostPart):
         """Discards the queued entries that an installed snapshot supersedes, and notifies waiting
         reads and watchers. In the meta group, also reloads the cluster map."""
         self.applies.drop(replica.group)
+        if replica.state is not None and (clock_ms := replica.state.clock_ms):
+            self.parts.downtimes.note(replica.group, clock_ms, resumed_ms=clock_ms)
         self.parts.follower_reads.on_applied(replica)
         if replica.group in self._watched:
             self.parts.feeds.on_applied(replica)

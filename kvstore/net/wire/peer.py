@@ -476,7 +476,12 @@ _VOTE_REQUEST: Final = _FieldMappingCodec(
     handover="flag2",
 )
 _VOTE_RESPONSE: Final = _FieldMappingCodec(
-    VoteResponse, pb.MESSAGE_KIND_VOTE_RESPONSE, term="term", granted="flag2", pre_vote="flag"
+    VoteResponse,
+    pb.MESSAGE_KIND_VOTE_RESPONSE,
+    term="term",
+    granted="flag2",
+    pre_vote="flag",
+    estimate_ms="estimate_ms",
 )
 _TIMEOUT_NOW: Final = _FieldMappingCodec(TimeoutNow, pb.MESSAGE_KIND_TIMEOUT_NOW, term="term")
 _SNAPSHOT_ACK: Final = _FieldMappingCodec(

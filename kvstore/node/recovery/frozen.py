@@ -23,6 +23,7 @@ from kvstore.errors import CorruptionError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2, recovery_pb2
 from kvstore.net.wire.map import map_to_wire
 from kvstore.net.wire.peer import PeerHandshake
+from kvstore.node.clocks_file import load_clocks, save_clocks
 from kvstore.node.datadir.recovery_mark import (
     RecoveryMark,
     is_frozen,
@@ -198,10 +199,12 @@ class _FrozenNode:
         if not files.exists(directory.engine_folder):
             # Rewriting an empty engine would give a replica without keys, but with the newest log.
             raise CorruptionError(f"{directory.engine_folder} is gone")
+        clocks = load_clocks(files, directory.log_folder)  # so that TTLs count the downtime
         if files.exists(directory.log_folder):
             files.remove_folder(directory.log_folder)
             files.sync_folder(directory.path)
         storage.open(raft_config(self.settings), must_exist=False)
+        save_clocks(files, directory.log_folder, clocks)
         rewrite.write_states(storage.engine, me)
         storage.log.append(list(rewrite.log_records(me)))
         remove_recovery_mark(files, directory.path)

@@ -106,7 +106,10 @@ class LogPipeline(HostPart):
         worker: Worker,
         on_persisted: Callable[[Sequence[PendingReady]], None],
         on_failure: Callable[[BaseException], None],
+        before_write: Callable[[], None] = lambda: None,
     ) -> None:
+        """`before_write` may give `worker` a job that must precede the next write."""
+        self._before_write = before_write
         self._log = log
         self._worker = worker
         self._on_persisted = on_persisted
@@ -272,6 +275,7 @@ class LogPipeline(HostPart):
                 offset += len(pending.records)
             self._complete_write()
 
+        self._before_write()
         self._worker.submit(lambda: self._log.append(records), done)
 
     def _take_batch(self) -> list[PendingReady | PendingRecords]:

@@ -161,7 +161,7 @@ class CommonMessages(_message.Message):
     def __init__(self, numbers: _Optional[_Iterable[int]] = ..., entry_terms: _Optional[_Iterable[int]] = ..., entry_kinds: _Optional[_Iterable[int]] = ..., entry_data: _Optional[_Iterable[bytes]] = ..., stays: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Message(_message.Message):
-    __slots__ = ("group_id", "kind", "term", "index", "log_term", "flag", "flag2", "configuration", "stream_id", "sequence", "chunk", "chunk_crc", "state_hash", "numbers", "stays")
+    __slots__ = ("group_id", "kind", "term", "index", "log_term", "flag", "flag2", "configuration", "stream_id", "sequence", "chunk", "chunk_crc", "state_hash", "numbers", "stays", "estimate_ms")
     GROUP_ID_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -177,6 +177,7 @@ class Message(_message.Message):
     STATE_HASH_FIELD_NUMBER: _ClassVar[int]
     NUMBERS_FIELD_NUMBER: _ClassVar[int]
     STAYS_FIELD_NUMBER: _ClassVar[int]
+    ESTIMATE_MS_FIELD_NUMBER: _ClassVar[int]
     group_id: int
     kind: MessageKind
     term: int
@@ -192,7 +193,8 @@ class Message(_message.Message):
     state_hash: int
     numbers: _containers.RepeatedScalarFieldContainer[int]
     stays: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, group_id: _Optional[int] = ..., kind: _Optional[_Union[MessageKind, str]] = ..., term: _Optional[int] = ..., index: _Optional[int] = ..., log_term: _Optional[int] = ..., flag: bool = ..., flag2: bool = ..., configuration: _Optional[bytes] = ..., stream_id: _Optional[int] = ..., sequence: _Optional[int] = ..., chunk: _Optional[bytes] = ..., chunk_crc: _Optional[int] = ..., state_hash: _Optional[int] = ..., numbers: _Optional[_Iterable[int]] = ..., stays: _Optional[_Iterable[int]] = ...) -> None: ...
+    estimate_ms: int
+    def __init__(self, group_id: _Optional[int] = ..., kind: _Optional[_Union[MessageKind, str]] = ..., term: _Optional[int] = ..., index: _Optional[int] = ..., log_term: _Optional[int] = ..., flag: bool = ..., flag2: bool = ..., configuration: _Optional[bytes] = ..., stream_id: _Optional[int] = ..., sequence: _Optional[int] = ..., chunk: _Optional[bytes] = ..., chunk_crc: _Optional[int] = ..., state_hash: _Optional[int] = ..., numbers: _Optional[_Iterable[int]] = ..., stays: _Optional[_Iterable[int]] = ..., estimate_ms: _Optional[int] = ...) -> None: ...
 
 class RoundsSummary(_message.Message):
     __slots__ = ()

@@ -36,7 +36,10 @@ def clock_jump(context: FaultContext) -> Undo | None:
 def wall_clock_jump(context: FaultContext) -> Undo | None:
     """Sets a node's wall clock forward or back."""
     node = context.random.choice(list(context.cluster.machines.values()))
-    node.wall_offset_ms += context.random.randint(-_WALL_JUMP_MS_MAX, _WALL_JUMP_MS_MAX)
+    ahead_ms = context.random.randint(-_WALL_JUMP_MS_MAX, _WALL_JUMP_MS_MAX)
+    node.wall_offset_ms += ahead_ms
+    if ahead_ms > 0:
+        context.cluster.wall_jumps.append((context.cluster.kernel.now_ns, ahead_ms / 1000, node))
     return no_undo
 
 
