@@ -39,7 +39,7 @@ def position_of(mark: StoredMark, witnesses: Witnesses) -> Position:
 
 
 def time_between(start: StoredMark, end: StoredMark) -> int:
-    """Returns the milliseconds that have at least passed, according to the partitions' clocks."""
+    """Returns the milliseconds that have passed, according to the partitions' clocks."""
     return (
         max(0, *map(sub, end.clocks_ms, start.clocks_ms)) if start.recovery == end.recovery else 0
     )

@@ -1,6 +1,6 @@
 """Notices the keys that change only in a standby.
 
-A standby's TTLs run on while the source's stand still, as they do while a partition has no leader.
+A standby's TTLs run on while the source's stand still, as they do in a failover.
 The mirror copies such keys again. But a *stray write*, by another client, may be the only copy of
 an acknowledged write, so the mirror looks for stray writes before each write of its own.
 

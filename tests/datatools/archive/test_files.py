@@ -237,7 +237,7 @@ def test_a_clock_that_is_ahead_deletes_nothing_until_monotonic_time_has_passed(a
         assert archive.delete_old_files(now_s=10**7, keep_s=10, is_clock_right=False) == deleted
 
 
-@pytest.mark.parametrize(("keep_s", "deleted"), [(19, 2), (20, 0)])
+@pytest.mark.parametrize(("keep_s", "deleted"), [(17, 2), (18, 0)])
 def test_the_cluster_confirms_an_age_at_a_start_even_if_its_clock_was_reset(
     archive, keep_s, deleted
 ):
@@ -248,6 +248,17 @@ def test_the_cluster_confirms_an_age_at_a_start_even_if_its_clock_was_reset(
         archive.add_increment({})
     archive.add_base({})
     assert archive.delete_old_files(now_s=10**7, keep_s=keep_s, is_clock_right=False) == deleted
+
+
+@pytest.mark.parametrize("skips", [1, 5])
+def test_a_skip_of_the_cluster_s_clock_confirms_no_age(archive, skips):
+    archive.add_base({})
+    archive.add_base({})
+    for _ in range(skips):
+        archive.clock_lag_ms -= 10**10
+        archive.add_increment({})
+    archive.add_base({})
+    assert archive.delete_old_files(now_s=10**8, keep_s=100, is_clock_right=False) == 0
 
 
 @pytest.mark.parametrize(("lag_ms", "left_ms"), [(0, 5250), (900, 5900)])
