@@ -96,6 +96,21 @@ def test_keys_that_expire_only_in_the_standby_come_back_after_an_outage(
     assert sites.contents(sites.kv.b) == numbered(20)
 
 
+def test_a_mirror_goes_on_without_a_new_copy_after_an_outage_of_an_hour(sites: Sites) -> None:
+    mirror = sites.mirror_once()
+    sites.run(sites.kv.a.put("token", "v", ttl=600))
+    sites.run(sites.kv.a.put("session", "v", ttl=7200))
+    sites.wait(60)  # the history now has a point up to which it could be trimmed
+    for step in (crash, start):
+        step(sites.a)
+        step(sites.b)
+        sites.wait(3600 if step is crash else 10)
+    mirror = sites.mirror()
+    mirror.catch_up()
+    assert (sites.contents(sites.kv.b), mirror.warnings) == ({b"session": b"v"}, [])
+    assert sites.run(sites.kv.b.ttl("session")) < 3610
+
+
 async def lag_s(mirror: Mirror) -> float | None:
     return mirror.status.lag_s
 
