@@ -90,7 +90,7 @@ def test_a_failback_keeps_the_writes_of_programs_that_failed_over_early(tmp_path
         standby = Application(operator, "10.0.1.1:7001", "standby")
         main.work("mirrored")
         steps = operator.unread["Set up a standby"]
-        steps[-1] = steps[-1].replace(" --read-only", "")
+        steps[-1] = steps[-1].replace(" > mirror.log", " --writable > mirror.log")
         try:
             follow_runbook(operator, "Set up a standby")
             standby.work("stray")

@@ -128,10 +128,10 @@ class Drill:
         tokens = "--token-file mirror.token --to-token-file standby.token"
         return f"mirror {tokens} {self.main.flags} {self.standby.as_target}"
 
-    def start_mirror(self, *, overwrite: bool = False) -> None:
+    def start_mirror(self, *, overwrite: bool = False, yes: bool = False) -> None:
         self.stop_mirror()
         self.mirror = self.shell.start(
-            f"{self._mirror_line} --read-only{' --overwrite' * overwrite}"
+            self._mirror_line + " --overwrite" * overwrite + " --yes" * yes
         )
 
     def stop_mirror(self) -> None:

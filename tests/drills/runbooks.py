@@ -184,7 +184,7 @@ def lose_all_nodes(drill: Drill, source: Source) -> None:
     assert site.guests(shell) == ledger.users
     ledger.continue_from(found, ledger.users)
     drill.start_backup(site, in_new_directory=True)
-    drill.start_mirror(overwrite=True)
+    drill.start_mirror(overwrite=True, yes=True)
     drill.finish()
 
 

@@ -6,7 +6,7 @@ import asyncio
 import sys
 import time
 from argparse import Namespace
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from itertools import islice
 from typing import Final
@@ -17,12 +17,11 @@ from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
 from kvstore.cli.service import as_service
 from kvstore.cli.standby.overwrite import confirm_overwrite
-from kvstore.client.admin.read_only import read_only_prefixes
 from kvstore.codec.text import to_json
 from kvstore.console.printing import OutputLost, counted, print_message, shortened
 from kvstore.datatools.mirror.compare import compare
 from kvstore.datatools.mirror.mirror import Mirror, MirrorStatus
-from kvstore.errors import OutcomeUnknown, Unavailable
+from kvstore.errors import OutcomeUnknown
 from kvstore.metrics.services import MirrorMetrics
 
 _POLL_S: Final = 0.1
@@ -34,14 +33,12 @@ async def run_mirror(
 ) -> int:
     """Runs the mirror and prints its status, until it fails or is stopped."""
     async with target_options.client() as target:
-        mirror = Mirror(source, target, args.prefix, print_message, read_only=args.read_only)
+        mirror = Mirror(source, target, args.prefix, print_message, read_only=not args.writable)
         tls = {"client": options.tls, "target": target_options.tls}
         with closing(mirror):
             async with as_service(args.metrics_listen, lambda: _metrics(mirror.status), tls):
-                confirm = partial(confirm_overwrite, source, mirror.target)
+                confirm = partial(confirm_overwrite, source, mirror.target, yes=args.yes)
                 await mirror.start(overwrite=args.overwrite, confirm=confirm)
-                if not args.read_only:
-                    await _warn_if_writable(mirror)
                 running: asyncio.Task[object] = asyncio.create_task(mirror.run())
                 try:
                     await _print_status_loop(mirror, running, options, args.interval)
@@ -51,16 +48,6 @@ async def run_mirror(
                     await asyncio.wait((running,))
             await mirror.finish_increment()
     return ExitCode.DONE
-
-
-async def _warn_if_writable(mirror: Mirror) -> None:
-    with suppress(Unavailable):
-        entries = await read_only_prefixes(mirror.target.client)
-        if all(each.owner != mirror.target.key for each in entries):
-            print_message(
-                "the standby accepts writes, and a write by another client stops the mirror;"
-                " --read-only makes the standby refuse them"
-            )
 
 
 def _metrics(status: MirrorStatus) -> MirrorMetrics:

@@ -18,8 +18,7 @@ def add_mirror(parser: Parser) -> None:
 
     The command copies all keys with their TTLs. Until it is stopped, it then moves the target from
     one state of the source to the next, about once a second. The target may have any number of
-    nodes and partitions. Give --read-only, so that it refuses other clients' writes until
-    `kvstore promote`.
+    nodes and partitions. It refuses other clients' writes until `kvstore promote`.
 
     The mirror saves its position in the target, and continues from there after a restart. If the
     source no longer has the changes since then, it compares all keys. A second mirror of the same
@@ -28,6 +27,7 @@ def add_mirror(parser: Parser) -> None:
     If another client has written to the target, or the source was recovered or rolled back, the
     target may have the last copy of some writes. The mirror then exits with code 5, and starts
     again only with --overwrite, which first shows what it will delete, and asks on a terminal.
+    Without a terminal, it needs --yes to erase a promoted cluster or the standby of another source.
 
     The lag is an upper bound: the target has every write that is older.
 
@@ -37,7 +37,7 @@ def add_mirror(parser: Parser) -> None:
     --verify only compares, and exits with code 1 if a key still differs after --wait.
 
     examples:
-      kvstore mirror --to 10.0.1.1:7001,10.0.1.2:7001 --read-only
+      kvstore mirror --to 10.0.1.1:7001,10.0.1.2:7001
       kvstore mirror --to standby:7001 --prefix app/ --to-tls-ca ca.pem --to-token-file b.token
       kvstore mirror --to standby:7001 --verify
 
@@ -62,7 +62,7 @@ def add_mirror(parser: Parser) -> None:
     slash and a number, are reserved. --verify may report a key that changes faster than the mirror
     follows.
 
-    Without --read-only, the mirror does not notice every write of another client. It can overwrite
+    With --writable, the mirror does not notice every write of another client. It can overwrite
     a write to a key that it is copying at that moment. It can undo a delete that the standby's
     history no longer shows, if the key has a TTL or has also changed in the source. After a
     recovery of the standby, it can overwrite earlier writes and deletes, and any write if the
@@ -73,7 +73,8 @@ def add_mirror(parser: Parser) -> None:
     "examples": [{"key", "difference"}]}.
     """
     _add_target(parser)
-    parser.switch("--read-only", "Make the target refuse the writes of other clients.")
+    parser.switch("--read-only", "Make the target refuse the writes of other clients. [default]")
+    parser.switch("--writable", "Do not make the target read-only. Others' writes may be lost.")
     parser.switch("--verify", "Compare both clusters, and change nothing.")
     parser.option("--wait TIME", "How long --verify waits for a key.", duration(or_zero=True))
     parser.option("--interval TIME", "How often to print the lag.", duration())
@@ -102,9 +103,8 @@ def add_promote(parser: Parser) -> None:
 
     The promoted cluster accepts the source's fencing tokens only if it has keys outside --prefix,
     whose locks must stay valid. If its disk is full, --force fails but allows deletes: delete some
-    keys, and repeat the command before you start your programs. Without --read-only, deleting the
-    key .kvstore-mirror also ends the mirroring, but may leave half of a change. A restore of the
-    standby's backup finishes the last change, as a promotion does.
+    keys, and repeat the command before you start your programs. A restore of the standby's backup
+    finishes the last change, as a promotion does.
 
     JSON: {"source", "complete_until", "cursor"}. The time is null if the copy is incomplete, or if
     other clients have changed it.
@@ -155,6 +155,7 @@ def _add_target(parser: Parser) -> None:
     add("--to HOST:PORT,…", "Nodes of the target cluster. Required.")
     parser.prefix_option()
     parser.switch("--overwrite", "Copy all keys again, and delete those only in the target.")
+    parser.switch("--yes", "With --overwrite: do not ask.")
     add("--to-tls-ca FILE", "As --tls-ca, for the target.")
     add("--to-tls-cert FILE", "As --tls-cert, for the target.")
     add("--to-tls-key FILE", "As --tls-key, for the target.")
@@ -166,6 +167,8 @@ def _add_target(parser: Parser) -> None:
 def _target_options(options: Options, args: Namespace) -> Options:
     if not args.to:
         raise ConfigurationError("--to is missing: name nodes of the target cluster")
+    if not args.overwrite:
+        report_ignored(args, ["--yes"], "only --overwrite asks")
     if (args.to_tls_cert or args.to_tls_key) and not args.to_tls_ca:
         raise ConfigurationError("--to-tls-ca is missing: a certificate for the target needs it")
     return Options(
@@ -187,8 +190,11 @@ def _mirror(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--verify changes nothing, so it excludes --overwrite")
     if args.verify and args.read_only:
         raise ConfigurationError("--verify changes nothing, so it excludes --read-only")
+    if args.read_only and args.writable:
+        raise ConfigurationError("--writable excludes --read-only")
     if args.verify:
-        report_ignored(args, ["--interval", "--metrics-listen"], "--verify compares only once")
+        ignored = ["--interval", "--metrics-listen", "--writable"]
+        report_ignored(args, ignored, "--verify only compares, and only once")
     else:
         report_ignored(args, ["--wait"], "it is for --verify")
     job = mirror_jobs.verify_mirror if args.verify else mirror_jobs.run_mirror

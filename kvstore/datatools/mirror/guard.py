@@ -1,7 +1,7 @@
 """Keeps a mirror from erasing other clients' writes: by refusing them, or by stopping first.
 
-A stray write stops the mirror. `--read-only` is not the default, because released procedures write
-to a standby after deleting its state key.
+A standby is read-only by default. With `--writable`, a stray write stops the mirror, unless the
+mirror is copying that key at the same moment.
 """
 
 from __future__ import annotations

@@ -81,7 +81,7 @@ SERVICES: Final = (
     Scenario("http --listen 127.0.0.1:{port}"),
     Scenario("dashboard --listen 127.0.0.1:{port} --no-browser"),
     Scenario("backup another-archive --continuous"),
-    Scenario("mirror --to {standby} --prefix m/"),
+    Scenario("mirror --to {standby} --prefix m/ --writable"),
 )
 """Commands that run until they are stopped."""
 

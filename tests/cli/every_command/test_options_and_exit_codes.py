@@ -368,7 +368,7 @@ def test_a_rotation_that_fails_after_printing_says_what_the_token_is_worth(
 
 
 def test_a_mirror_whose_output_is_lost_does_not_claim_to_be_done(site: Site, full: TextIO) -> None:
-    mirror = "mirror --to {standby} --prefix lost/"
+    mirror = "mirror --to {standby} --prefix lost/ --writable"
     assert site.run(site.words(mirror), output=full).code == 4
 
 

@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from kvstore import AsyncClient, Client, KVStoreError, LocalCluster
+from kvstore import AsyncClient, Client, KVStoreError, LocalCluster, ReadOnly
 from kvstore.client.admin.read_only import set_read_only
 from tests.cli.from_redis.servers import Server
 from tests.conftest import Command, error_line
@@ -119,6 +119,7 @@ def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> 
         ((), "--to is missing"),
         (("--to", "127.0.0.1:1", "--verify", "--overwrite"), "--verify changes nothing"),
         (("--to", "127.0.0.1:1", "--verify", "--read-only"), "--verify changes nothing"),
+        (("--to", "127.0.0.1:1", "--writable", "--read-only"), "--writable excludes"),
         (("--to", "127.0.0.1:1", "--to-tls-cert", "a.pem"), "--to-tls-ca is missing"),
     ],
 )
@@ -185,7 +186,7 @@ def test_a_script_does_not_stop_a_mirror_but_a_write_does_and_an_overwrite_asks(
         Server(urlsplit(standby.start_redis(timeout_s=60)).port) as gateway,
     ):
         both = ("--endpoints", source.endpoints, "--to", standby.endpoints, "--timeout", "30")
-        with mirroring(*both) as process:
+        with mirroring(*both, "--writable") as process:
             assert gateway.db().eval("return 1", 0) == 1
             original.put("balance", "100")
             assert command("mirror", "--verify", "--wait", "60", *both).code == 0
@@ -205,3 +206,33 @@ def test_a_script_does_not_stop_a_mirror_but_a_write_does_and_an_overwrite_asks(
         promoted = command("promote", "--endpoints", standby.endpoints)
         assert b"differs from it in keys such as balance, order" in promoted.out
         assert dict(copy.scan()) == {b"balance": b"70", b"order": b"paid"}
+
+
+def test_a_standby_refuses_writes_and_is_erased_unattended_only_with_yes(command: Command) -> None:
+    with (
+        LocalCluster(nodes=1, partitions=1) as source,
+        LocalCluster(nodes=1, partitions=1) as standby,
+        LocalCluster(nodes=1, partitions=1) as empty,
+        Client(source.endpoints, timeout_s=30) as original,
+        Client(standby.endpoints, timeout_s=30) as copy,
+    ):
+
+        def onto_standby(cluster: LocalCluster) -> tuple[str, ...]:
+            return "--endpoints", cluster.endpoints, "--to", standby.endpoints, "--timeout", "30"
+
+        def require_refusal(name: str, cluster: LocalCluster) -> None:
+            refused = command(name, "--overwrite", *onto_standby(cluster))
+            assert (refused.code, "give --yes" in refused.err) == (5, True)
+            assert copy.get("order") is not None
+
+        original.put("order", "paid")
+        with mirroring(*onto_standby(source)), pytest.raises(ReadOnly, match="kvstore promote"):
+            copy.put("order", "lost")
+        require_refusal("mirror", empty)
+        require_refusal("switchover", empty)
+
+        assert command("promote", "--endpoints", standby.endpoints, "--timeout", "30").code == 0
+        copy.put("order", "shipped")
+        require_refusal("mirror", source)
+        with mirroring("--overwrite", "--yes", *onto_standby(source)):
+            assert copy.get("order") == b"paid"

@@ -1,7 +1,7 @@
 """No acknowledged write is erased on real clusters, whichever cluster programs write to.
 
-In each round, mirrors, clusters and commands die and return, and the histories run out. Even seeds
-give `--read-only`. Nobody gives `--overwrite` or `--force`. `-s` prints each round.
+In each round, mirrors, clusters and commands die and return, and the histories run out. Odd seeds
+give `--writable`. Nobody gives `--overwrite` or `--force`. `-s` prints each round.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class Round:
     def __init__(self, seed: int, clusters: list[LocalCluster], log: Path) -> None:
         self.random, self.clusters, self.log = Random(seed), clusters, log
         self.clients = [AsyncClient(each.endpoints, timeout_s=10) for each in clusters]
-        self.read_only = ["--read-only"] * (seed % 2 == 0)
-        self.story = [f"seed {seed}", *self.read_only]
+        self.writable = ["--writable"] * (seed % 2)
+        self.story = [f"seed {seed}", *self.writable]
         self.processes: list[asyncio.subprocess.Process] = []
         self.acknowledged: list[tuple[bytes, bytes | None]] = []
         self.writes_to_b = 0
@@ -78,7 +78,7 @@ class Round:
         if name != "promote":
             words += ["--to", self.clusters[1 - at].endpoints]
         if name == "mirror":
-            words += self.read_only
+            words += self.writable
         with self.log.open("a") as log:
             line = sys.executable, "-m", "kvstore", *words
             process = await asyncio.create_subprocess_exec(*line, stdout=log, stderr=log)
@@ -166,7 +166,7 @@ class Round:
         self.story.append(f"{len(self.acknowledged)} writes, up to {self.writes_to_b} to B")
         assert not lost, said
         assert "Traceback" not in said, said
-        may_stop = self.writes_to_b and not self.read_only
+        may_stop = self.writes_to_b and self.writable
         assert may_stop or "so the mirror has stopped" not in said, said
 
 

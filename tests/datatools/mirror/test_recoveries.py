@@ -24,6 +24,7 @@ def test_a_recovered_standby_follows_again_unless_programs_have_written_to_it(
 ) -> None:
     with LocalCluster(nodes=1, partitions=2) as source, LocalCluster(nodes=1) as standby:
         mirror = ("--endpoints", source.endpoints, "--to", standby.endpoints, "--timeout", "30")
+        mirror += ("--writable",)
         at = ("--endpoints", standby.endpoints, "--timeout", "30")
         for balance in ("90", "100"):
             with Client(source.endpoints, timeout_s=30) as kv:

@@ -131,7 +131,7 @@ class Round:
         to_target = self.target.options(is_target=True)
         words = {
             "switchover": ["switchover", *to_target, "--accept-old-fences"],
-            "mirror": ["mirror", *to_target],
+            "mirror": ["mirror", *to_target, "--writable"],
             "force": ["promote", "--force", "--accept-old-fences"],
             "restore": ["restore", self.backup, "--replace", "--yes"],
         }[name]

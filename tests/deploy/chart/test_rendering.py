@@ -369,7 +369,8 @@ def test_a_restart_does_not_revive_a_mirror_that_was_superseded(
 @pytest.mark.parametrize("read_only", [False, True])
 def test_the_mirror_can_make_its_standby_read_only(read_only: bool) -> None:
     manifests = render({"mirror": {**MIRROR, "readOnly": read_only}})
-    assert ("--read-only" in container_of(manifests, "kvstore-mirror")["args"]) == read_only
+    flags = {"--read-only", "--writable"} & {*container_of(manifests, "kvstore-mirror")["args"]}
+    assert flags == {"--read-only" if read_only else "--writable"}
 
 
 def test_sigterm_reaches_the_mirror(tmp_path: Path) -> None:

@@ -96,7 +96,7 @@ def test_the_notes_of_a_repeated_upgrade_still_say_how_to_get_more_copies(last_o
         (({"settings": {"zone": "a"}}, {}), "each node keeps its zone"),
         ((FIVE, FIVE | {"replicationFactor": 5}), "configure --replicas 5\n"),
         (({}, {"replicationFactor": 1}), "configure --replicas 1 --yes"),
-        (({"mirror": MIRROR | {"readOnly": True}}, {"mirror": MIRROR}), "kvstore promote"),
+        (({"mirror": MIRROR}, {"mirror": MIRROR | {"readOnly": False}}), "kvstore promote"),
         (({"settings": {"log_jsn": True}},), "settings.log_jsn is not a setting"),
     ],
 )

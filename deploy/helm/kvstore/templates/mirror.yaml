@@ -27,6 +27,8 @@ args:
   {{- include "kvstore.clusterArgs" .target | nindent 2 }}
   {{- if .values.readOnly }}
   - --read-only
+  {{- else if hasKey .values "readOnly" }}
+  - --writable
   {{- end }}
   {{- with .values.extraArgs }}{{ toYaml . | nindent 2 }}{{ end }}
 volumeMounts:
