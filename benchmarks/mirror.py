@@ -33,7 +33,7 @@ from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, write_report
 from kvstore import AsyncClient, LocalCluster, ReadOnly
-from kvstore.client.admin.increments import Increments
+from kvstore.client.admin.following.increments import Increments
 from kvstore.client.transport.channel import DirectChannel
 from kvstore.datatools.mirror.compare import compare
 from kvstore.datatools.mirror.mirror import MARK_INTERVAL_S, Mirror

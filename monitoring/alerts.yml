@@ -221,6 +221,13 @@ groups:
         annotations:
           summary: "Mirror {{ $labels.instance }} fails again and again."
 
+      - alert: KvstoreStandbyLacksUsers
+        expr: kvstore_mirror_follows_users == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.instance }} does not copy users, so the standby's are outdated."
+
       - alert: KvstoreBackupDown
         # It is down, keeps crashing, or has vanished, like a pod that cannot be scheduled.
         expr: >-

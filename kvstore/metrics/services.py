@@ -76,6 +76,10 @@ class MirrorMetrics(ServiceMetrics):
         "1 if the standby can be promoted to a state that the source had; 0 during a full copy.",
         "0 for longer than a full copy takes.",
     )
+    follows_users: bool = _metric(
+        "0 if the mirror of all keys fails to carry changes of users and roles to the standby.",
+        "0 for minutes: see the mirror's log.",
+    )
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -11,7 +11,7 @@ from typing import Final
 import structlog
 
 from kvstore.errors import CannotStartYet, ConfigurationError
-from kvstore.security.certificates import read_node_name
+from kvstore.security.certificates import read_certificate_name
 from kvstore.security.chain import chain_expiries, self_handshake_error
 from kvstore.security.expiry import CHECK_INTERVAL_S, CertificateExpiry, ExpiryNotices, by_label
 from kvstore.security.tls import Tls, TlsCredentials, VersionMin
@@ -50,7 +50,7 @@ class CertificateMonitor:
         Raises ConfigurationError if other nodes or clients would reject them.
         """
         cert = self._files.cert
-        name = None if cert is None else read_node_name(cert)
+        name = None if cert is None else read_certificate_name(cert)
         if cert is None or name is None:
             raise ConfigurationError(
                 f"{cert} is not a node certificate, so other nodes would refuse it: it lacks"

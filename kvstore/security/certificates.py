@@ -183,17 +183,18 @@ def _check_names(nodes: Sequence[str], users: Sequence[str]) -> None:
         raise ConfigurationError(f"{twice[0]} is both a node and a user: give them different names")
 
 
-def read_node_name(path: str | os.PathLike[str]) -> str | None:
-    """Returns the node name in a file's first certificate, or None. Raises ConfigurationError."""
+def read_certificate_name(path: str | os.PathLike[str], kind: str = NODE_URI_PREFIX) -> str | None:
+    """Returns the name after the URI prefix `kind` in a file's first certificate, or None.
+
+    Raises ConfigurationError.
+    """
     try:
         extensions = read_certificates(path)[0].extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         return None
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
-    return next(
-        (uri.removeprefix(NODE_URI_PREFIX) for uri in uris if uri.startswith(NODE_URI_PREFIX)), None
-    )
+    return next((uri.removeprefix(kind) for uri in uris if uri.startswith(kind)), None)
 
 
 def read_certificates(path: str | os.PathLike[str]) -> list[x509.Certificate]:

@@ -9,6 +9,7 @@ from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, NodeId, PartitionId, ReplicaId, partition_of
 from kvstore.cluster.links import LinkStatus
+from kvstore.cluster.watermarks import LogProgress
 from kvstore.codec.limits import Limits
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_to_wire
@@ -66,6 +67,7 @@ class NodeContext:
     """Returns whether a write to the commit log hangs."""
     is_founded_by_mistake: Callable[[], bool] = lambda: False
     """Returns whether this cluster is empty, and one of its initial nodes belongs to another."""
+    log_progress: Callable[[], LogProgress] = lambda: LogProgress((), 0)
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""
     zone: str | None = None

@@ -27,7 +27,7 @@ from tests.support.waiting import block_until
 _ROLES = {
     "app": "--read-all --write-all",
     "backup": "--read-all --admin",
-    "mirror": "--read-all --write-all",
+    "mirror": "--read-all --write-all --admin",
 }
 _MAY_RESTART = 3
 """The exit code after which a supervisor starts a service again."""

@@ -146,6 +146,10 @@ tests:
         values: 0x40
       - series: kvstore_mirror_failures_total{instance="copying"}
         values: 0 0 1x38
+      - series: kvstore_mirror_follows_users{instance="stalled"}
+        values: 1x40
+      - series: kvstore_mirror_follows_users{instance="copying"}
+        values: 0x40
     alert_rule_test:
       - alertname: KvstoreMirrorLags
         eval_time: 10m
@@ -158,6 +162,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: copying}
             exp_annotations: {summary: "Mirror copying has not finished its full copy."}
+      - {alertname: KvstoreStandbyLacksUsers, eval_time: 5m}
+      - alertname: KvstoreStandbyLacksUsers
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: copying}
+            exp_annotations:
+              summary: "Mirror copying does not copy users, so the standby's are outdated."
       - alertname: KvstoreMirrorFails
         eval_time: 25m
         exp_alerts:

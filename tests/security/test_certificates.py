@@ -16,7 +16,11 @@ from cryptography import x509
 
 from kvstore.errors import ConfigurationError
 from kvstore.security import certificates
-from kvstore.security.certificates import create_certificates, read_certificates, read_node_name
+from kvstore.security.certificates import (
+    create_certificates,
+    read_certificate_name,
+    read_certificates,
+)
 from tests.conftest import Command, error_line
 from tests.service.local_server import LocalServer
 from tests.support.certs import Certs
@@ -67,8 +71,8 @@ def test_a_user_certificate_is_not_valid_for_a_server(certs: Certs) -> None:
     words = ["openssl", "verify", "-purpose", "sslserver", "-CAfile", certs.folder / "ca.pem"]
     found = subprocess.run([*words, certs.folder / "ada.pem"], capture_output=True, check=False)
     assert found.returncode != 0
-    assert read_node_name(certs.folder / "ada.pem") is None
-    assert read_node_name(certs.folder / "n1.pem") == "n1"
+    assert read_certificate_name(certs.folder / "ada.pem") is None
+    assert read_certificate_name(certs.folder / "n1.pem") == "n1"
 
 
 def test_an_existing_ca_is_kept_and_signs_new_certificates(tmp_path: Path) -> None:

@@ -149,7 +149,7 @@ def _ask_cluster(
     cluster_id = ""
 
     async def ask(client: AsyncClient) -> Mapping[int, int]:
-        from kvstore.client.admin.changed_keys import ChangedKeys  # noqa: PLC0415 - slow to import
+        from kvstore.client.admin.following.changed_keys import ChangedKeys  # noqa: PLC0415 - slow to import
 
         nonlocal cluster_id
         cluster_id = (await client.cluster_map()).cluster_id

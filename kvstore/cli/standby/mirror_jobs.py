@@ -21,7 +21,8 @@ from kvstore.codec.text import to_json
 from kvstore.console.printing import OutputLost, counted, print_message, shortened
 from kvstore.datatools.mirror.compare import compare
 from kvstore.datatools.mirror.mirror import Mirror, MirrorStatus
-from kvstore.errors import OutcomeUnknown
+from kvstore.datatools.mirror.users import compare_users, summary
+from kvstore.errors import OutcomeUnknown, PermissionDenied
 from kvstore.metrics.services import MirrorMetrics
 
 _POLL_S: Final = 0.1
@@ -56,6 +57,7 @@ def _metrics(status: MirrorStatus) -> MirrorMetrics:
         changes_total=status.changes,
         failures_total=status.failures,
         consistent=status.has_mark,
+        follows_users=status.has_users,
     )
 
 
@@ -101,6 +103,7 @@ async def verify_mirror(
                 settle_s=args.wait,
                 progress=lambda keys: advance(0, keys),
             )
+        users = None if args.prefix else await _differences_of_users(source, target)
     different = len(found.differences) + found.unlisted
     shown = list(islice(found.differences.items(), _DIFFERENCES_SHOWN))
     lines = [f"{shortened(key)}: {difference}" for key, difference in shown]
@@ -112,5 +115,17 @@ async def verify_mirror(
     )
     examples = [{"key": to_json(key), "difference": difference} for key, difference in shown]
     result = {"equal": not different, "keys": found.keys, "different": different}
-    options.show(result, "\n".join(lines), {"examples": examples})
+    options.show(result, "\n".join(lines), {"examples": examples, "users": users})
     return ExitCode.NO if different else ExitCode.DONE
+
+
+async def _differences_of_users(source: AsyncClient, target: AsyncClient) -> list[str] | None:
+    """Reports and returns how the users differ. Returns None if the caller may not read them."""
+    try:
+        lines = await compare_users(source, target)
+    except PermissionDenied as problem:
+        print_message(f"the users were not compared: {problem}")
+        return None
+    if lines:
+        print_message(f"the clusters' users differ: {summary(lines)}")
+    return lines

@@ -20,6 +20,9 @@ def add_mirror(parser: Parser) -> None:
     one state of the source to the next, about once a second. The target may have any number of
     nodes and partitions. It refuses other clients' writes until `kvstore promote`.
 
+    Without --prefix, the target also follows the source's users and roles, if you are an admin of
+    both clusters. Those that were created only in the target stay, and so does the mirror's login.
+
     The mirror saves its position in the target, and continues from there after a restart. If the
     source no longer has the changes since then, it compares all keys. A second mirror of the same
     prefix takes over, and the first exits with code 6.
@@ -34,7 +37,8 @@ def add_mirror(parser: Parser) -> None:
     --endpoints, --tls-* and --token-file are for the source. The target never gets these
     credentials: give its own with the options --to-*.
 
-    --verify only compares, and exits with code 1 if a key still differs after --wait.
+    --verify only compares, and exits with code 1 if a key still differs after --wait. It also
+    reports how the users differ.
 
     examples:
       kvstore mirror --to 10.0.1.1:7001,10.0.1.2:7001
@@ -50,7 +54,7 @@ def add_mirror(parser: Parser) -> None:
     The mirror compares all keys after a recovery of the target. It needs --overwrite if the target
     was promoted, has keys of another origin, or is a standby for a longer prefix, and if the source
     is a new cluster. It always refuses if the source is a standby of the target, or if the target
-    is a standby for a shorter prefix.
+    is a standby for a shorter prefix. A prefix must cover whole Redis databases.
 
     About once a second, if a key has changed, the mirror takes a snapshot of the source, which
     briefly pauses all writes there. So the whole mirror waits while any partition of the source has
@@ -70,7 +74,7 @@ def add_mirror(parser: Parser) -> None:
     the mirror.
 
     JSON: lines of {"phase", "changes", "lag_s"}, or with --verify {"equal", "keys", "different",
-    "examples": [{"key", "difference"}]}.
+    "examples": [{"key", "difference"}], "users"}.
     """
     _add_target(parser)
     parser.switch("--read-only", "Make the target refuse the writes of other clients. [default]")
@@ -122,8 +126,8 @@ def add_switchover(parser: Parser) -> None:
     what is missing. It then makes the source read-only, copies the last changes, and promotes the
     target. From then on, the source refuses writes with an error that names the target's endpoints.
 
-    If you are an admin of both clusters, the target also gets the source's users and roles. Where
-    it has a user or role of the same name, it keeps its own.
+    If you are an admin of both clusters, the target also gets the source's users and roles, as
+    from a mirror. With --prefix, it gets only those whose names are unused there.
 
     The source becomes the standby: run `kvstore mirror` in the other direction to keep it up to
     date, or `kvstore switchover` to move back. If the command is interrupted, run it again, or give

@@ -8,8 +8,8 @@ from operator import sub
 from typing import BinaryIO
 
 from kvstore.backup.increment_file import IncrementWriter, KeyChange, StoredMark, Witnesses
-from kvstore.client.admin.increments import Entry, Mark
-from kvstore.client.admin.positions import Position, Witness
+from kvstore.client.admin.following.increments import Entry, Mark
+from kvstore.client.admin.following.positions import Position, Witness
 from kvstore.codec.record import encode_record
 
 

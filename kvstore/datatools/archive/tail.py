@@ -8,7 +8,7 @@ from typing import Final, Self
 
 from kvstore.backup.increment_file import StoredMark
 from kvstore.backup.reader import BackupReader
-from kvstore.client.admin.positions import Position
+from kvstore.client.admin.following.positions import Position
 from kvstore.datatools.archive import names
 from kvstore.datatools.archive.head import BASES_MAX, Head
 from kvstore.datatools.archive.marks import position_of

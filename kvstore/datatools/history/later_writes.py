@@ -12,7 +12,7 @@ from contextlib import closing
 
 from kvstore import AsyncClient, Change, ChangeKind, HistoryGone, PermissionDenied, Record
 from kvstore.backup.increment_file import StoredMark
-from kvstore.client.admin.changed_keys import ChangedKeys, require_watchable
+from kvstore.client.admin.following.changed_keys import ChangedKeys, require_watchable
 from kvstore.codec.record import decode_record
 from kvstore.datatools.archive.names import Increment
 from kvstore.datatools.history.differences import has_expired

@@ -10,8 +10,8 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, closing, suppress
 
 from kvstore import AsyncClient, HistoryGone
-from kvstore.client.admin.changed_keys import ChangedKeys
-from kvstore.client.admin.positions import Position, SourceWentBack
+from kvstore.client.admin.following.changed_keys import ChangedKeys
+from kvstore.client.admin.following.positions import Position, SourceWentBack
 from kvstore.client.admin.read_only import change_read_only
 from kvstore.datatools.bulk.pairs import difference
 from kvstore.datatools.bulk.rows import Update, is_state_key

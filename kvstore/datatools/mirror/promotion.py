@@ -19,7 +19,11 @@ from kvstore.codec.text import prefix_option
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.bulk.ttls import BackupAge
 from kvstore.datatools.mirror.ownership import Ownership, Role
-from kvstore.datatools.mirror.promotion_records import has_other_keys, record_promotion
+from kvstore.datatools.mirror.promotion_records import (
+    has_other_keys,
+    record_promotion,
+    record_users,
+)
 from kvstore.datatools.mirror.sides import Warn
 from kvstore.datatools.mirror.state import STRAYS_NAMED, MirrorState, decode_state
 from kvstore.datatools.mirror.stored_increment import StoredIncrement
@@ -133,6 +137,8 @@ async def _end_mirroring(target: MirrorTarget, warn: Warn, *, refuse_older_token
             client, ReadOnlyPrefix(target.prefix), target.require_claim, lift=True
         )
     await record_promotion(client, target.prefix, target.state.source)
+    if target.state.users is not None:
+        await record_users(client, target.state.source, target.state.users)
     await target.release()
 
 

@@ -5,7 +5,8 @@ time. Unlike a key, a fence shows in no scan, and outlasts the delete of all key
 prefix gets a fence of another name, which says that some of its keys were promoted.
 
 If each of two clusters has a record of its promotion from the other, the later record tells a
-failback from a copy in the wrong direction.
+failback from a copy in the wrong direction. Further fences keep what the mirror knew of the users,
+so that a failback neither revives a removed user nor brings along the standby's own.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from contextlib import suppress
 from typing import Final
 
 from kvstore import AsyncClient, Fence, Fenced, PermissionDenied, ReadOnly
+from kvstore.client.admin.following.user_changes import FollowedUsers
 from kvstore.client.admin.read_only import ReadOnlyPrefix, survey_read_only
 from kvstore.client.outcomes import gather_all
 from kvstore.cluster.errors import SWITCHOVER
@@ -28,6 +30,8 @@ from kvstore.datatools.mirror.state import decode_state
 MOVE_CHECK_S: Final = 5.0
 _NO_PROMOTION: Final = 1 << 62
 """A token above all revisions. A promotion's token exceeds it by the Unix time in milliseconds."""
+_ABSENT: Final = STATE_KEY_SUFFIX + b"/0"
+"""The end of a key that never exists."""
 
 
 def _fence(prefix: bytes, source_id: str, time_ms: int = 0) -> Fence:
@@ -36,6 +40,10 @@ def _fence(prefix: bytes, source_id: str, time_ms: int = 0) -> Fence:
 
 def _part_fence(prefix: bytes, source_id: str, time_ms: int = 0) -> Fence:
     return _fence(prefix, f"{source_id}/part", time_ms)
+
+
+def _user_fence(source_id: str, kind: str, digest: bytes, time_ms: int = 0) -> Fence:
+    return _fence(b"", f"{source_id}/{kind}/{digest.hex()}", time_ms)
 
 
 async def record_promotion(client: AsyncClient, prefix: bytes, source_id: str) -> None:
@@ -51,6 +59,43 @@ async def record_promotion(client: AsyncClient, prefix: bytes, source_id: str) -
         show(keys[0], _part_fence(prefix[:length], source_id, now_ms))
         for length in range(len(prefix))
     )
+
+
+async def record_users(client: AsyncClient, source_id: str, users: FollowedUsers) -> None:
+    """Records `users` in a promoted cluster. Call it after `record_promotion`."""
+    promoted_ms = await promotion_ms(client, b"", source_id) or 0
+    kinds = {"shared": users.shared, "own": users.only_in_target}
+    with suppress(Fenced, ReadOnly):  # as in record_promotion
+        await gather_all(
+            client.delete(_ABSENT, fence=_user_fence(source_id, kind, digest, promoted_ms))
+            for kind, digests in kinds.items()
+            for digest in digests
+        )
+
+
+async def recall_users(client: AsyncClient, source_id: str, digests: list[bytes]) -> FollowedUsers:
+    """Returns what the last promotion from `source_id` has recorded of `digests`, for the mirror in
+    the opposite direction. Changes no key."""
+
+    async def recorded(kind: str) -> tuple[bytes, ...]:
+        fences = [_user_fence(source_id, kind, digest) for digest in digests]
+        times_ms = await gather_all(_recorded_ms(client, _ABSENT, each) for each in fences)
+        return tuple(d for d, at in zip(digests, times_ms, strict=True) if at == promoted_ms)
+
+    if not (digests and (promoted_ms := await promotion_ms(client, b"", source_id))):
+        return FollowedUsers()
+    return FollowedUsers(shared=await recorded("shared"), only_in_source=await recorded("own"))
+
+
+async def _recorded_ms(client: AsyncClient, key: bytes, fence: Fence) -> int | None:
+    """Returns the time in a record, 0 if there is no record, and None if the write is refused."""
+    try:
+        await client.delete(key, fence=fence)
+    except Fenced as record:
+        return record.token - _NO_PROMOTION
+    except (PermissionDenied, ReadOnly):
+        return None
+    return 0
 
 
 async def has_promoted_part(client: AsyncClient, prefix: bytes, source_id: str) -> bool:
@@ -71,17 +116,10 @@ async def promotion_ms(client: AsyncClient, prefix: bytes, source_id: str) -> in
     """
 
     async def ask(length: int) -> int | None:
-        key = prefix + STATE_KEY_SUFFIX + b"/0"  # never exists
-        fence = _fence(prefix[:length], source_id)
+        key, fence = prefix + _ABSENT, _fence(prefix[:length], source_id)
         if not (rights.may_write(key) and rights.writes.has(fence.lock)):
             return None
-        try:
-            await client.delete(key, fence=fence)
-        except Fenced as record:
-            return record.token - _NO_PROMOTION
-        except (PermissionDenied, ReadOnly):
-            return None
-        return 0
+        return await _recorded_ms(client, key, fence)
 
     rights = await client._own_rights()
     times_ms = [await ask(length) for length in range(len(prefix) + 1)]

@@ -6,7 +6,8 @@ from typing import Any, Final, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from kvstore.client.admin.positions import Position
+from kvstore.client.admin.following.positions import Position
+from kvstore.client.admin.following.user_changes import FollowedUsers
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.tokens import decode_watch_cursor
@@ -70,6 +71,8 @@ class MirrorState(BaseModel):
     """Whether `restore --replace` may have been at work in the source at `mark`."""
     has_source_moved: bool = False
     """Whether a switchover has moved the source's keys to a third cluster."""
+    users: FollowedUsers | None = None
+    """None until the mirror has compared the users."""
 
     @property
     def has_whole_increment(self) -> bool:

@@ -20,7 +20,7 @@ from typing import Any, Final
 from xxhash import xxh3_64
 
 from kvstore import Change, ChangeKind, Delete, HistoryGone, Record
-from kvstore.client.admin.changed_keys import ChangedKeys
+from kvstore.client.admin.following.changed_keys import ChangedKeys
 from kvstore.codec.routing import partition_for
 from kvstore.datatools.bulk.rows import Update, is_state_key
 from kvstore.datatools.bulk.scratch import scratch_database

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncGenerator, Iterable, Mapping
 from contextlib import aclosing, suppress
 from typing import Final
 
 from kvstore import InvalidArgument, PermissionDenied, Record, Unavailable
-from kvstore.client.admin.increments import Entry, Mark
+from kvstore.client.admin.following.increments import Entry, Mark
 from kvstore.client.scan.scan_part import stage_s
 from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.cluster.partition.map import ClusterMap
+from kvstore.codec.text import prefix_option
 from kvstore.datatools.bulk.pairs import difference, merge_by_key
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
-from kvstore.datatools.bulk.special_keys import is_gateway_key
+from kvstore.datatools.bulk.special_keys import database_of, has_pages, is_gateway_key
 from kvstore.datatools.bulk.writer import BATCH_BYTES, BATCH_KEYS
 from kvstore.datatools.mirror.claims import Diverged, require_no_loop
 from kvstore.datatools.mirror.sides import add_label, label_errors, labelled
@@ -23,6 +25,20 @@ from kvstore.datatools.mirror.target import MirrorTarget
 
 COPY_S_PER_MARK: Final = 5.0
 """How long a full copy reads one mark. So it can resume, and few changes wait meanwhile."""
+_WITHIN_DATABASE: Final = re.compile(rb"(redis/\d\d?/).", re.DOTALL)
+
+
+def require_whole_database(prefix: bytes) -> None:
+    """Raises InvalidArgument if `prefix` covers a part of a default Redis gateway's database."""
+    if found := _WITHIN_DATABASE.match(prefix):
+        raise _partial_database(found[1])
+
+
+def _partial_database(database: bytes) -> InvalidArgument:
+    return InvalidArgument(
+        "the prefix covers only a part of a Redis database, so the standby would lack the contents"
+        f" of large collections: mirror the whole database, with{prefix_option(database)}"
+    )
 
 
 class MarkUpdates:
@@ -118,6 +134,8 @@ class MarkUpdates:
         key, record, limits = entry.key, entry.record, self._cluster.settings
         if record is None:
             return Row(key, None)
+        if has_pages(record) and len(self._target.prefix) > len(database := database_of(key)):
+            raise _partial_database(database)  # of a gateway with a prefix of its own
         if len(record.value) > limits.value_bytes_max:  # the limit may have risen
             with label_errors("target"):
                 self._cluster = await self._target.client.cluster_map()

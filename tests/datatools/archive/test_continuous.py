@@ -22,7 +22,7 @@ import pytest
 from kvstore import AsyncClient, Client, Fenced, LocalCluster
 from kvstore.cli.backups import restore_jobs
 from kvstore.cli.backups.backup_jobs import write_backup
-from kvstore.client.admin import changed_keys, increments
+from kvstore.client.admin.following import changed_keys, increments
 from kvstore.datatools.archive import recorder as recorder_module
 from kvstore.datatools.archive.names import Cause, format_time
 from kvstore.datatools.archive.recorder import Recorder, Schedule

@@ -4,8 +4,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from kvstore.cluster.watermarks import LogProgress
 from kvstore.datatools.bulk import writer
 from kvstore.datatools.mirror import mirror, stored_increment
+from kvstore.node.outdated.recorder import WatermarkRecorder
 from tests.datatools.mirror.sites import Sites, two_sites
 
 
@@ -13,6 +15,12 @@ from tests.datatools.mirror.sites import Sites, two_sites
 def sites() -> Iterator[Sites]:
     with two_sites(a={"history_bytes": 1 << 20}, b={"value_bytes_max": 64 << 10}) as sites:
         yield sites
+
+
+@pytest.fixture
+def without_watermarks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes nodes announce no watermarks to a mirror, like those of the previous release."""
+    monkeypatch.setattr(WatermarkRecorder, "progress", lambda _self: LogProgress((), 0))
 
 
 @pytest.fixture

@@ -27,10 +27,10 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 
 @contextmanager
-def mirroring(*arguments: str) -> Iterator[subprocess.Popen[str]]:
+def mirroring(*arguments: str, stderr: int | None = None) -> Iterator[subprocess.Popen[str]]:
     """Runs a mirror, and kills it at the end. Yields once it has caught up."""
     words = ("mirror", "--output", "json", *arguments)
-    with start_command(*words, stdout=subprocess.PIPE, text=True) as process:
+    with start_command(*words, stdout=subprocess.PIPE, stderr=stderr, text=True) as process:
         try:
             assert any(json.loads(each)["lag_s"] is not None for each in process.stdout)
             yield process

@@ -12,7 +12,7 @@ from itertools import pairwise
 import pytest
 
 from kvstore import Delete, Fenced, InvalidArgument, OutcomeUnknown, Put
-from kvstore.client.admin import changed_keys
+from kvstore.client.admin.following import changed_keys
 from kvstore.client.admin.revisions import raise_revisions
 from kvstore.client.scan.scan_part import STAGE_S_MAX
 from kvstore.datatools.bulk.pairs import merge_by_key
@@ -367,6 +367,50 @@ def test_no_mirror_starts_within_the_prefix_of_another(sites: Sites, overwrite: 
     wide.catch_up()
 
 
+@pytest.mark.parametrize("down", [None, "a1", "a2", "a3"])
+def test_no_later_writes_hide_a_rollback_of_all_volumes(down: str | None) -> None:
+    with two_sites(nodes=3) as sites:
+        hot = numbered(8, prefix=b"hot")
+        sites.run(sites.kv.a.put_many(hot))
+        volumes = {n: (n.files.copy(), n.engine.after_crash()) for n in sites.a.machines.values()}
+        mirror = sites.mirror()
+        sites.run(sites.kv.a.put_many(orders := numbered(20)))
+        for _ in range(3):  # these keys become the witnesses
+            mirror.catch_up()
+            sites.run(sites.kv.a.put_many(hot))
+        mirror.catch_up()
+        mirror.loop.pause()
+        crash(sites.a)
+        for node, volume in volumes.items():
+            node.files, node.engine = volume
+            if node.name != down:
+                node.start()
+        sites.wait(5)
+        writer = sites.process()
+        for _ in range(20):
+            sites.result(writer.start(writer.a.put_many(hot)))
+        mirror.loop.resume()
+        sites.wait(30)
+        if down:
+            sites.a.machines[down].start()
+        with pytest.raises(InvalidArgument, match=r"rolled back: a\d, a\d.* started with older"):
+            mirror.result()
+        assert sites.contents(sites.kv.b) == hot | orders
+
+
+def test_restarts_and_outages_of_single_nodes_are_no_rollback() -> None:
+    with two_sites(nodes=3) as sites:
+        mirror = sites.mirror()
+        for number, node in enumerate([*sites.a.machines.values()] * 2):
+            node.crash()
+            sites.run(sites.kv.a.put("key", str(number)))
+            mirror.catch_up()
+            node.start()
+            sites.wait(3)
+        assert not sites.differences()
+
+
+@pytest.mark.usefixtures("without_watermarks")
 def test_a_lost_write_reveals_a_rollback_although_no_later_write_does(sites: Sites) -> None:
     (node,) = sites.a.machines.values()
     sites.run(sites.kv.a.put_many(hot := numbered(20, prefix=b"hot")))
@@ -389,6 +433,7 @@ def test_a_lost_write_reveals_a_rollback_although_no_later_write_does(sites: Sit
     assert sites.contents(sites.kv.b) == hot | {b"order": b"lost"}
 
 
+@pytest.mark.usefixtures("without_watermarks")
 def test_a_key_with_a_ttl_reveals_a_rollback_after_a_gap(sites: Sites) -> None:
     (node,) = sites.a.machines.values()
     sites.run(sites.kv.a.put("session", "old", ttl=1000))
@@ -407,6 +452,7 @@ def test_a_key_with_a_ttl_reveals_a_rollback_after_a_gap(sites: Sites) -> None:
 
 
 @pytest.mark.parametrize("ttl", [None, 1000])
+@pytest.mark.usefixtures("without_watermarks")
 def test_a_key_that_was_created_at_a_reused_revision_reveals_a_rollback_after_a_gap(
     sites: Sites, ttl: int | None
 ) -> None:

@@ -8,12 +8,13 @@ from typing import Any
 
 import pytest
 
-from kvstore import AsyncClient, LocalCluster
+from kvstore import AsyncClient, InvalidArgument, LocalCluster
 from kvstore.redis.collections.sweeper import sweep
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.conftest import Command
 from tests.datatools.mirror.sites import Sites, crash
 from tests.redis.server.conftest import Peer
+from tests.redis.test_standby import ask
 
 ENTRIES = 300
 FIRST = [
@@ -88,3 +89,19 @@ def test_a_restored_backup_has_them(command: Command, tmp_path: Path) -> None:
     with LocalCluster(nodes=1, partitions=3, data_dir=tmp_path / "new") as new:
         run("restore", str(tmp_path / "backup"), on=new)
         asyncio.run(check(new.endpoints))
+
+
+def test_a_part_of_a_redis_database_is_refused_before_anything_changes(sites: Sites) -> None:
+    with pytest.raises(InvalidArgument, match=r"whole database, with --prefix redis/0/$"):
+        sites.mirror_once(b"redis/0/user:")
+    assert sites.contents(sites.kv.b, reserved=True) == {}
+    sites.mirror_once(b"redis/0/")
+
+
+def test_no_large_collection_is_mirrored_without_its_contents(sites: Sites) -> None:
+    fields = (f"HSET user:1 field{n} {n:0100}" for n in range(200))
+    sites.run(ask(sites.kv.client(sites.a), *fields))
+    moved = {b"shop" + key[5:]: value for key, value in sites.contents(sites.kv.a).items()}
+    sites.run(sites.kv.a.put_many(moved))
+    with pytest.raises(InvalidArgument, match=r"whole database, with --prefix shop/0/$"):
+        sites.mirror_once(b"shop/0/user:")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 from itertools import count
 
@@ -299,9 +300,12 @@ def test_a_switchover_adds_users_and_roles_and_reports_those_that_differ(sites: 
     result = switchover.result()
     assert (result.users, result.roles) == (1, 1)
     assert sites.run(copy.export()).users["web"] == sites.run(original.export()).users["web"]
-    assert switchover.warnings == [
-        "the target keeps users that differ or are absent in the source: former, job"
-    ]
+    (warning,) = switchover.warnings
+    assert re.fullmatch(
+        r"the clusters' users differ: token \w+ of user job is only in the target;"
+        " user former is only in the target",
+        warning,
+    )
 
 
 @pytest.mark.parametrize("after_s", [step / 100 for step in range(0, 16, 2)])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.client.admin.increments import Increments
+from kvstore.client.admin.following.increments import Increments
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.datatools.bulk.rows import is_gateway_state, is_state_key
 from kvstore.datatools.bulk.special_keys import is_internal

@@ -449,7 +449,7 @@ class ReplicaLag(_message.Message):
     def __init__(self, replica_id: _Optional[int] = ..., entries: _Optional[int] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node_id", "replica_id", "cluster_id", "version", "map_epoch", "uptime_s", "replicas", "rounds", "log_syncs", "messages_sent", "log_bytes", "short_of_space", "free_bytes", "loop_lag_ms_p99", "loop_lag_ms_max", "round_ms_p99", "round_ms_max", "log_write_ms_max", "unfit_reason", "scrubs", "scrub_mismatches", "scrub_age_s", "scrubbed_replicas", "rebuilds", "level", "cluster_level", "data_bytes", "shape", "zone", "weight", "warnings", "access_epoch", "open_transactions", "form", "tls", "auth", "disk_wait_share", "read_only", "links", "machine", "unfit_peers", "overload_ms")
+    __slots__ = ("node_id", "replica_id", "cluster_id", "version", "map_epoch", "uptime_s", "replicas", "rounds", "log_syncs", "messages_sent", "log_bytes", "short_of_space", "free_bytes", "loop_lag_ms_p99", "loop_lag_ms_max", "round_ms_p99", "round_ms_max", "log_write_ms_max", "unfit_reason", "scrubs", "scrub_mismatches", "scrub_age_s", "scrubbed_replicas", "rebuilds", "level", "cluster_level", "data_bytes", "shape", "zone", "weight", "warnings", "access_epoch", "open_transactions", "form", "tls", "auth", "disk_wait_share", "read_only", "links", "machine", "unfit_peers", "overload_ms", "log_runs", "synced_batch")
     class UnfitPeersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -457,6 +457,13 @@ class StatusResponse(_message.Message):
         key: int
         value: str
         def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
+    class LogRunsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -499,6 +506,8 @@ class StatusResponse(_message.Message):
     MACHINE_FIELD_NUMBER: _ClassVar[int]
     UNFIT_PEERS_FIELD_NUMBER: _ClassVar[int]
     OVERLOAD_MS_FIELD_NUMBER: _ClassVar[int]
+    LOG_RUNS_FIELD_NUMBER: _ClassVar[int]
+    SYNCED_BATCH_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     replica_id: int
     cluster_id: str
@@ -541,7 +550,9 @@ class StatusResponse(_message.Message):
     machine: str
     unfit_peers: _containers.ScalarMap[int, str]
     overload_ms: int
-    def __init__(self, node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., version: _Optional[str] = ..., map_epoch: _Optional[int] = ..., uptime_s: _Optional[float] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., rounds: _Optional[int] = ..., log_syncs: _Optional[int] = ..., messages_sent: _Optional[int] = ..., log_bytes: _Optional[int] = ..., short_of_space: bool = ..., free_bytes: _Optional[int] = ..., loop_lag_ms_p99: _Optional[float] = ..., loop_lag_ms_max: _Optional[float] = ..., round_ms_p99: _Optional[float] = ..., round_ms_max: _Optional[float] = ..., log_write_ms_max: _Optional[float] = ..., unfit_reason: _Optional[str] = ..., scrubs: _Optional[int] = ..., scrub_mismatches: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrubbed_replicas: _Optional[int] = ..., rebuilds: _Optional[int] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ..., data_bytes: _Optional[int] = ..., shape: _Optional[_Union[Shape, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., access_epoch: _Optional[int] = ..., open_transactions: _Optional[int] = ..., form: _Optional[str] = ..., tls: _Optional[str] = ..., auth: _Optional[str] = ..., disk_wait_share: _Optional[float] = ..., read_only: _Optional[_Iterable[_Union[ReadOnlyPrefix, _Mapping]]] = ..., links: _Optional[_Iterable[_Union[LinkStatus, _Mapping]]] = ..., machine: _Optional[str] = ..., unfit_peers: _Optional[_Mapping[int, str]] = ..., overload_ms: _Optional[int] = ...) -> None: ...
+    log_runs: _containers.ScalarMap[int, int]
+    synced_batch: int
+    def __init__(self, node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., version: _Optional[str] = ..., map_epoch: _Optional[int] = ..., uptime_s: _Optional[float] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., rounds: _Optional[int] = ..., log_syncs: _Optional[int] = ..., messages_sent: _Optional[int] = ..., log_bytes: _Optional[int] = ..., short_of_space: bool = ..., free_bytes: _Optional[int] = ..., loop_lag_ms_p99: _Optional[float] = ..., loop_lag_ms_max: _Optional[float] = ..., round_ms_p99: _Optional[float] = ..., round_ms_max: _Optional[float] = ..., log_write_ms_max: _Optional[float] = ..., unfit_reason: _Optional[str] = ..., scrubs: _Optional[int] = ..., scrub_mismatches: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrubbed_replicas: _Optional[int] = ..., rebuilds: _Optional[int] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ..., data_bytes: _Optional[int] = ..., shape: _Optional[_Union[Shape, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., access_epoch: _Optional[int] = ..., open_transactions: _Optional[int] = ..., form: _Optional[str] = ..., tls: _Optional[str] = ..., auth: _Optional[str] = ..., disk_wait_share: _Optional[float] = ..., read_only: _Optional[_Iterable[_Union[ReadOnlyPrefix, _Mapping]]] = ..., links: _Optional[_Iterable[_Union[LinkStatus, _Mapping]]] = ..., machine: _Optional[str] = ..., unfit_peers: _Optional[_Mapping[int, str]] = ..., overload_ms: _Optional[int] = ..., log_runs: _Optional[_Mapping[int, int]] = ..., synced_batch: _Optional[int] = ...) -> None: ...
 
 class LinkStatus(_message.Message):
     __slots__ = ("sender", "receiver", "round_trip_ms", "stalled_share", "silent_s", "fault", "problem")

@@ -34,8 +34,14 @@ from dataclasses import replace
 from itertools import islice
 from typing import NamedTuple
 
-from kvstore.client.admin.changed_keys import ChangedKeys
-from kvstore.client.admin.positions import WITNESSES_MAX, Position, SourceWentBack, Witness
+from kvstore.client.admin.following.changed_keys import ChangedKeys
+from kvstore.client.admin.following.positions import (
+    WITNESSES_MAX,
+    Position,
+    SourceWentBack,
+    Witness,
+)
+from kvstore.client.admin.following.source_logs import require_same_logs
 from kvstore.client.async_reader import AsyncReader
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.rights import fetch_rights
@@ -48,7 +54,7 @@ from kvstore.client.watch.poll import BEGIN_AGAIN
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import Record, decode_record
-from kvstore.errors import HistoryGone, HistoryRolledBack
+from kvstore.errors import HistoryGone, HistoryRolledBack, Unavailable
 
 
 class Entry(NamedTuple):
@@ -228,6 +234,7 @@ class Increments:
         views = await take_snapshot(self._core, None)
         try:
             on_snapshot()
+            await self._require_same_logs(views)
             mark = Mark(self._core, views, self._prefix, self.position, self._changed)
             await self._catch_up(mark.revisions)
             found = await all_or_first_error(mark.read(e.key) for e in self.position.witnesses)
@@ -241,6 +248,14 @@ class Increments:
         """Makes the next increment start at `mark`. Call it once the mark's increment is stored."""
         self.position = mark.position
         self._changed.forget(mark.revisions)
+
+    async def _require_same_logs(self, views: SnapshotViews) -> None:
+        try:
+            watermarks = await require_same_logs(views.dispatcher.cluster, self.position.watermarks)
+        except (SourceWentBack, Unavailable):  # all logs begin anew at a recovery
+            self.position.require_same_cluster(await self._cluster_map())
+            raise
+        self.position = replace(self.position, watermarks=watermarks)
 
     async def _catch_up(self, revisions: Mapping[int, int]) -> None:
         self.position.require_reached(revisions)

@@ -10,10 +10,11 @@ writes have reused the lost revisions.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.watermarks import Watermark
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument
 
@@ -65,6 +66,8 @@ class Position:
     revisions: dict[int, int]
     """The revision of each partition that may have keys of the copy."""
     witnesses: tuple[Witness, ...] = ()
+    watermarks: dict[int, Watermark] = field(default_factory=dict)
+    """A batch that each node's commit log has synced, by replica id (source_logs.py)."""
 
     def require_same_cluster(self, cluster: ClusterMap) -> None:
         """Raises SourceWentBack if `cluster` is another one, or was recovered since."""

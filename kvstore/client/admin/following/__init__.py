@@ -1,0 +1,1 @@
+"""Follows a cluster from state to state, for mirrors and continuous backups."""
