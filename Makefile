@@ -33,10 +33,11 @@ RUN_COMPILED := cd $(COMPILED) && $(COMPILED_PYTHON) -m
 SOURCES := $(shell find cluster kvstore -name '*.py')
 
 # The earlier release that current nodes must work with, as a commit of this repository: 0.15.0.
-# For 0.14.0: make test-upgrade RELEASE=6ba6cf8c
 RELEASE := ad4bfe4e
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := "$(CURDIR)/$(RELEASED)/venv/bin/python"
+# A release that current nodes and clients must refuse: 0.9.0.
+TOO_OLD := build/released-f76b453c
 # Selects among the tests of make test-upgrade, as pytest's -k does.
 UPGRADES ?=
 
@@ -292,9 +293,10 @@ build/released-%/.ready: $(VENV)/pyvenv.cfg
 	$(@D)/venv/bin/python -m pip install --quiet $(@D)/source
 	@touch $@
 
-test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade under load, and everyday scripts of the last release (9 minutes; RELEASE=)
-	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
-		tests/compat/test_rolling_upgrade.py tests/compat/test_downgrade.py \
+test-upgrade: $(READY_DEV) $(RELEASED)/.ready $(TOO_OLD)/.ready ## Test a rolling upgrade under load, and everyday scripts of the last release (9 minutes)
+	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) \
+		KVSTORE_TOO_OLD_PYTHON="$(CURDIR)/$(TOO_OLD)/venv/bin/python" $(BIN)/python -m pytest \
+		tests/compat/test_rolling_upgrade.py tests/compat/test_downgrade.py tests/compat/test_too_old_release.py \
 		tests/compat/test_shared_backup.py tests/compat/test_everyday_scripts.py -m chaos -k '$(UPGRADES)'
 
 test-installation: $(READY_DEV) ### Run the README's commands with the wheel, and with an installation from git (2 minutes)

@@ -1,8 +1,8 @@
 """Lists the public API: Python names, commands, settings, protobuf messages, metrics, Redis
 commands, HTTP routes and the values of the Helm chart.
 
-`python -m tools.public_surface` prints it as JSON. tests/compat has such a file for each release,
-and `breaks` compares it with the current code.
+`python -m tools.public_surface` prints it as JSON. tests/compat has the file of the last
+release, and `breaks` compares it with the current code.
 """
 
 from __future__ import annotations

@@ -32,6 +32,7 @@ from enum import IntEnum, unique
 from struct import Struct, error
 from typing import Final, assert_never
 
+from kvstore.cluster.levels import BASE_LEVEL
 from kvstore.codec.byteslist import CodecError
 
 INTEGER_MIN: Final = -(1 << 63)
@@ -67,8 +68,6 @@ class Action(IntEnum):
 class ActionRules:
     """What nodes must know about an `Action`, besides its effect (`apply_change`)."""
 
-    level: int
-    """The feature level from which the action may enter a log."""
     reveals_value: bool
     """Whether the result depends on the stored value, so that the action needs read permission."""
     frees_space: bool
@@ -77,23 +76,25 @@ class ActionRules:
     """Whether the action copies the stored value, which counts against its command's budget."""
     is_relative: bool
     """Whether the action changes a value instead of replacing it, and so keeps the key's TTL."""
+    level: int = BASE_LEVEL
+    """The feature level from which the action may enter a log."""
 
 
 ACTIONS: Final[dict[Action, ActionRules]] = {
     Action.PUT: ActionRules(
-        level=0, reveals_value=False, frees_space=False, rewrites_value=False, is_relative=False
+        reveals_value=False, frees_space=False, rewrites_value=False, is_relative=False
     ),
     Action.DELETE: ActionRules(
-        level=0, reveals_value=False, frees_space=True, rewrites_value=False, is_relative=False
+        reveals_value=False, frees_space=True, rewrites_value=False, is_relative=False
     ),
     Action.INCREMENT: ActionRules(
-        level=0, reveals_value=True, frees_space=False, rewrites_value=False, is_relative=True
+        reveals_value=True, frees_space=False, rewrites_value=False, is_relative=True
     ),
     Action.APPEND: ActionRules(
-        level=0, reveals_value=False, frees_space=False, rewrites_value=True, is_relative=True
+        reveals_value=False, frees_space=False, rewrites_value=True, is_relative=True
     ),
     Action.TOUCH: ActionRules(
-        level=0, reveals_value=False, frees_space=False, rewrites_value=True, is_relative=False
+        reveals_value=False, frees_space=False, rewrites_value=True, is_relative=False
     ),
 }
 """The rules of each action. A change whose action has no row here does not decode."""

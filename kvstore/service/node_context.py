@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, NodeId, PartitionId, ReplicaId, partition_of
+from kvstore.cluster.levels import BASE_LEVEL
 from kvstore.cluster.links import LinkStatus
 from kvstore.cluster.watermarks import LogProgress
 from kvstore.codec.limits import Limits
@@ -65,6 +66,8 @@ class NodeContext:
     """Returns whether the node should not lead because it gets too little CPU time."""
     is_disk_stuck: Callable[[], bool] = bool
     """Returns whether a write to the commit log hangs."""
+    has_too_old_peers: Callable[[], bool] = bool
+    """Returns whether running peers are refused because their release is too old."""
     is_founded_by_mistake: Callable[[], bool] = lambda: False
     """Returns whether this cluster is empty, and one of its initial nodes belongs to another."""
     log_progress: Callable[[], LogProgress] = lambda: LogProgress((), 0)
@@ -91,7 +94,8 @@ class NodeContext:
         if cluster_map is None:
             return Limits()
         settings = cluster_map.settings
-        return _limits(settings.value_bytes_max, settings.key_bytes_max, cluster_map.level)
+        level = max(cluster_map.level, BASE_LEVEL)
+        return _limits(settings.value_bytes_max, settings.key_bytes_max, level)
 
     @property
     def epoch(self) -> int:
@@ -144,7 +148,10 @@ class NodeContext:
         if cluster_map is None:
             return None
         addresses = self.addresses() if is_current or len(cluster_map.nodes) == 1 else {}
-        return map_to_wire(cluster_map, self.limits, self.leaders(), addresses)
+        message = map_to_wire(cluster_map, self.limits, self.leaders(), addresses)
+        if self.has_too_old_peers():  # they may still lead, so clients must see the true level
+            message.level = cluster_map.level
+        return message
 
     def newer_map(self, known_epoch: int) -> map_pb2.ClusterMap | None:
         """Returns the cluster map if it is newer than the client's `known_epoch`, or else None."""

@@ -58,3 +58,9 @@ def background() -> Iterator[BackgroundCluster]:
     """A fake cluster on an event loop in another thread."""
     with in_background() as background:
         yield background
+
+
+@pytest.fixture
+def scans_by_leaders(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes clients ask each partition's leader, as they do if no node holds all partitions."""
+    monkeypatch.setattr("kvstore.client.dispatch.routing.MERGED_PARTITIONS_MAX", 0)

@@ -3,15 +3,17 @@ written from docs/internals/format-command.md, independently of the real state m
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from kvstore.codec.change import (
     INTEGER_MAX,
     INTEGER_MIN,
+    OWN_REVISION,
     Action,
     ChangeResult,
     ChangeStatus,
+    Fence,
     Mutation,
     decode_change,
     encode_change_result,
@@ -140,6 +142,8 @@ class FakeState:
 
     def _change(self, key: bytes, change: Mutation) -> tuple[int, ChangeResult]:
         old = self._record(key)
+        if change.fence is not None and change.fence.token == OWN_REVISION:
+            change = replace(change, fence=Fence(change.fence.lock, self.revision + 1))
         refusal = self._refusal(old, change)
         if refusal is not None:
             return 0, refusal

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvstore.cluster.levels import LEVEL
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import (
     ACTIONS,
@@ -70,9 +71,9 @@ def test_an_action_without_a_row_does_not_decode(monkeypatch):
 
 
 def test_an_action_waits_for_its_feature_level(monkeypatch):
-    monkeypatch.setitem(ACTIONS, Action.TOUCH, replace(ACTIONS[Action.TOUCH], level=3))
+    monkeypatch.setitem(ACTIONS, Action.TOUCH, replace(ACTIONS[Action.TOUCH], level=LEVEL + 1))
     touch = encode_change(Mutation(Action.TOUCH))
     command = encode_command(bytes([OperationKind.CHANGE]), [b"k"], [touch])
-    check_command(command, 0, 1, Limits(level=3))
+    check_command(command, 0, 1, Limits(level=LEVEL + 1))
     with pytest.raises(Unavailable, match="finish the upgrade"):
-        check_command(command, 0, 1, Limits(level=2))
+        check_command(command, 0, 1, Limits(level=LEVEL))

@@ -1,4 +1,7 @@
-"""The stored artifacts of each release: its data, backup, expected records and public API."""
+"""The stored artifacts of each release: its data, backup and expected records.
+
+Only the last release also has its public API and the fields of its JSON output.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +56,19 @@ class Release:
             # Debian 12's Python has no filters, and later ones warn without one.
             archive.extraction_filter = getattr(tarfile, "data_filter", None)
             archive.extractall(folder)
+
+    @contextmanager
+    def partial_cluster(self, folder: Path, *node_ids: str) -> Iterator[LocalCluster]:
+        """Like `cluster`, but starts only some of the nodes, and does not wait for them."""
+        self.unpack("cluster", folder)
+        with ports_reserved():
+            cluster = LocalCluster.attach(folder / "c")
+            try:
+                for node_id in node_ids:
+                    cluster.start(node_id, wait=False)
+                yield cluster
+            finally:
+                cluster.down()
 
     @contextmanager
     def cluster(self, folder: Path, name: str = "cluster") -> Iterator[LocalCluster]:

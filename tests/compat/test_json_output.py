@@ -1,7 +1,7 @@
 """JSON that commands print keeps the fields that scripts rely on.
 
 `python -m tests.compat.test_json_output` prints the fields of the `kvstore` on the PATH, for
-output.json in the folder of a release.
+output.json in the folder of the last release.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ def _is_in_empty_sample(path: str, now: list[str]) -> bool:
 
 @pytest.mark.process
 @pytest.mark.smoke
-def test_no_json_output_field_of_a_release_is_removed(
+def test_no_json_output_field_of_the_last_release_is_removed(
     command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def run(words: list[str]) -> bytes:
@@ -134,9 +134,8 @@ def test_no_json_output_field_of_a_release_is_removed(
     monkeypatch.chdir(tmp_path)
     now = printed(run)
     gone = [
-        f"{release.version}: {line}: {path}"
-        for release in RELEASES
-        for line, paths in release.read("output").items()
+        f"{line}: {path}"
+        for line, paths in RELEASES[-1].read("output").items()
         for path in paths
         if path not in now[line] and not _is_in_empty_sample(path, now[line])
     ]

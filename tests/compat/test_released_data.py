@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from redis import Redis
 
-from kvstore import Client, LocalCluster, ScrubVerdict
-from kvstore.cluster.levels import LEVEL
+from kvstore import Client, LocalCluster, Put, ScrubVerdict
+from kvstore.cluster.levels import BASE_LEVEL, LEVEL
 from tests.compat import released
 from tests.compat.released import V0_2, V0_3, V0_4, Release, for_each_release, for_releases_since
 from tests.conftest import Command
@@ -28,18 +28,56 @@ def _no_replica_lags(kv: Client) -> bool:
     return all(lag is not None and not any(lag.values()) for lag in lags)
 
 
+def _records(kv: Client) -> dict[str, list[object]]:
+    return {
+        released.hex_or_digest(key): released.as_listed(record)
+        for key, record in kv.scan_records(consistency="session")
+        if key not in released.UNLISTED
+    }
+
+
+def _assert_serves_all_data_and_features(kv: Client, release: Release) -> None:
+    assert kv.get("after-n3") == b"n3 lacks this"
+    kv.count()  # shows the session the newest revision of each partition
+    assert _records(kv) == release.records()
+    block_until(lambda: kv.status().level >= BASE_LEVEL)
+    with kv.watch("{a}new") as changes, kv.snapshot() as before:
+        kv.transaction(then=[Put(f"{{{tag}}}new", "x") for tag in "abcdef"])
+        assert next(changes).value == b"x"
+        assert before.get("{a}new") is None
+
+
+@for_each_release
+def test_a_stored_cluster_with_a_lost_node_serves_all_data_and_features(
+    release: Release, tmp_path: Path
+) -> None:
+    with (
+        release.partial_cluster(tmp_path, "n1", "n3") as cluster,
+        Client(cluster.endpoints, timeout_s=30) as kv,
+    ):
+        _assert_serves_all_data_and_features(kv, release)
+
+
+@for_each_release
+def test_a_stored_cluster_with_a_lost_majority_can_be_recovered(
+    release: Release, tmp_path: Path, command: Command
+) -> None:
+    with release.partial_cluster(tmp_path, "n1") as cluster:
+        at = ("--endpoints", cluster.addresses["n1"])
+        block_until(lambda: b"kvstore recover" in command("status", *at).out)
+        recovered = command("recover", "--lost", "n2,n3", "--yes", "--timeout", "30", *at)
+        assert recovered.code == 0, recovered.err
+        with Client(cluster.addresses["n1"], timeout_s=30) as kv:
+            _assert_serves_all_data_and_features(kv, release)
+
+
 @for_each_release
 def test_a_cluster_stored_by_a_release_serves_all_its_data(
     release: Release, tmp_path: Path
 ) -> None:
     with release.cluster(tmp_path) as cluster, Client(cluster.endpoints, timeout_s=30) as kv:
         kv.merge_token(release.read("records")["token"])
-        found = {
-            released.hex_or_digest(key): released.as_listed(record)
-            for key, record in kv.scan_records(consistency="session")
-            if key not in released.UNLISTED
-        }
-        assert found == release.records()
+        assert _records(kv) == release.records()
         assert kv.get("after-n3") == b"n3 lacks this"
         assert kv.get("session/short") is None
         block_until(lambda: _no_replica_lags(kv))

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from kvstore import Client, LocalCluster
-from tests.compat.released import RELEASE, RELEASED, V0_11
+from tests.compat.released import RELEASED
 from tests.datatools.archive.conftest import TIMEOUT_S, at, await_mark, backing_up
 from tests.datatools.archive.test_users import users_at
 from tests.support.waiting import block_until
@@ -17,7 +17,6 @@ from tests.support.waiting import block_until
 pytestmark = [
     pytest.mark.chaos,
     pytest.mark.process,
-    pytest.mark.skipif(RELEASE.level < V0_11.level, reason="not promised for earlier releases"),
 ]
 
 

@@ -1,9 +1,9 @@
-"""A program that uses a cluster during an upgrade, with the library of any release.
+"""A program that uses a cluster during an upgrade, with the library of either release.
 
-    python upgrade_load.py ENDPOINTS NAME LEVEL
+    python upgrade_load.py ENDPOINTS NAME
 
-It uses the features of the feature level LEVEL until its standard input ends. Then it prints, for
-each of its counters, how many increments were acknowledged and how many have an unknown outcome.
+It runs until its standard input ends. Then it prints, for each of its counters, how many increments
+were acknowledged and how many have an unknown outcome.
 Programs with different names share the accounts, the ledger and the lock. A violation ends the
 program with a traceback.
 """
@@ -26,8 +26,7 @@ if TYPE_CHECKING:
 COUNTERS = 8
 ACCOUNTS = [f"account/{number}" for number in range(12)]
 LEDGER = [f"{{ledger/{number}}}" for number in range(4)]
-"""Every fenced transaction writes all of these keys, so it waits for the one before it. Nodes of
-0.2.0 stop when fenced transactions with different tokens overlap in a partition."""
+"""Every fenced transaction writes all of these keys, so it waits for the one before it."""
 LOCK = f"{LEDGER[1]}/lock"
 """The lock is in a partition where ledger transactions prepare, so it meets their intents."""
 PAUSE_S = 0.02
@@ -37,36 +36,31 @@ LOAD_KEYS = 5000
 TIMEOUT_S = 60
 
 
-def counters_of(name: str, level: int) -> dict[str, str]:
+def counters_of(name: str) -> dict[str, str]:
     """The counters of a program, each with the method of `Program` that increments it."""
-    counters = {f"count/{name}/{number}": "count" for number in range(COUNTERS)}
-    if level >= 1:
-        counters |= {f"transfers/{name}": "transfer", f"{LEDGER[0]}/{name}": "book"}
-    if level >= 2:
-        counters[f"audits/{name}"] = "audit"
-    if level >= 3:
-        counters[f"loads/{name}"] = "load"
-    return counters
+    return {f"count/{name}/{number}": "count" for number in range(COUNTERS)} | {
+        f"transfers/{name}": "transfer",
+        f"{LEDGER[0]}/{name}": "book",
+        f"audits/{name}": "audit",
+        f"loads/{name}": "load",
+    }
 
 
 class Program:
     """Each kind of work increments a counter by one."""
 
-    def __init__(self, kv: AsyncClient, name: str, level: int) -> None:
-        self.kv, self.name, self.level = kv, name, level
+    def __init__(self, kv: AsyncClient, name: str) -> None:
+        self.kv, self.name = kv, name
         self.stop = asyncio.Event()
-        self.done = dict.fromkeys(counters_of(name, level), 0)
+        self.done = dict.fromkeys(counters_of(name), 0)
         self.unknown = self.done.copy()
 
     async def run(self) -> None:
-        if self.level == 0:
-            await self.work()
-            return
         async with self.kv.watch(prefix=f"count/{self.name}/") as changes:
             await asyncio.gather(self.follow(changes), self.work())
 
     async def work(self) -> None:
-        counters = counters_of(self.name, self.level).items()
+        counters = counters_of(self.name).items()
         await asyncio.gather(*(self.repeat(getattr(self, kind), key) for key, kind in counters))
 
     async def repeat(self, step: Callable[[str], Awaitable[None]], counter: str) -> None:
@@ -154,9 +148,9 @@ class Program:
                 assert int(change.value) == seen[key], (change, seen[key])
 
 
-async def main(endpoints: str, name: str, level: str) -> None:
+async def main(endpoints: str, name: str) -> None:
     async with AsyncClient(endpoints, timeout_s=TIMEOUT_S) as kv:
-        program = Program(kv, name, int(level))
+        program = Program(kv, name)
         asyncio.get_running_loop().add_reader(sys.stdin, program.stop.set)
         await program.run()
     json.dump({key: (done, program.unknown[key]) for key, done in program.done.items()}, sys.stdout)

@@ -45,7 +45,7 @@ class Network(World):
     def first_map(self) -> ClusterMap:
         first = super().first_map()
         zoned = tuple(replace(node, zone=f"zone{node.replica}") for node in first.nodes)
-        return replace(first, level=1, nodes=zoned) if self.has_zones else first
+        return replace(first, nodes=zoned) if self.has_zones else first
 
     def deliver(self, sender: ReplicaId, to: ReplicaId, messages: tuple[GroupMessage, ...]) -> None:
         route = (sender, to)

@@ -21,7 +21,7 @@ from kvstore.cluster.ids import (
     replica_of,
 )
 from kvstore.cluster.partition.map import PartitionInfo
-from kvstore.cluster.partition.meta import CancelMove, EndMove, MetaCommand, Move, RaiseLevel
+from kvstore.cluster.partition.meta import CancelMove, EndMove, MetaCommand, Move
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
 from kvstore.codec.peer.host_messages import ReadIndexResponse, SnapshotChunk
 from kvstore.control.compactor import CompactionPolicy
@@ -45,7 +45,7 @@ KEYS_OF_GROUP = replica_prefix(GROUP, 0), replica_prefix(GroupId(GROUP + 1), 0)
 
 
 class MovingWorld(World):
-    """A simulated cluster at feature level 1, whose Raft groups follow the map."""
+    """A simulated cluster whose Raft groups follow the map."""
 
     def __post_init__(self) -> None:
         self.reconcilers: dict[ReplicaId, MembershipReconciler] = {}
@@ -54,7 +54,6 @@ class MovingWorld(World):
         self.propose_ends = True
         super().__post_init__()
         self.until(self.serves)
-        self.command(RaiseLevel(1))
 
     def start(self, me: ReplicaId, files: MemoryFileSystem, engine: MemoryEngine) -> None:
         super().start(me, files, engine)
@@ -461,7 +460,6 @@ def test_the_partial_snapshot_of_a_cancelled_move_is_resumed_or_expires(
         snapshot_chunk_bytes=200,
         snapshot_bytes_per_tick=100,
     )
-    world.command(RaiseLevel(2))
     for _ in range(3):
         world.put_all(bytes(200))
     old, new, wire = world.info.replicas[-1], world.spare(), NetworkTap(world)

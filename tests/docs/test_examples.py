@@ -20,7 +20,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kvstore import AsyncClient, LocalCluster, OutcomeUnknown, Unavailable
-from kvstore.cluster.levels import LEVEL
 from tests.client.background import in_background
 
 ROOT = Path(__file__).parents[2]
@@ -99,7 +98,6 @@ def test_the_examples_cover_the_main_operations() -> None:
 @pytest.mark.parametrize("block", ON_THE_MODEL)
 def test_an_example_runs_on_the_model(block: str) -> None:
     with in_background() as background:
-        background.cluster.level = LEVEL
         _run(block, ",".join(background.cluster.endpoints))
 
 

@@ -248,16 +248,13 @@ async def test_a_damaged_founder_asks_the_nodes_that_joined_it() -> None:
     assert (await start.local_member()).me == 4
 
 
-@pytest.mark.parametrize(("level", "peers"), [(0, ()), (LEVEL, ("10.0.0.3:7400",))])
-def test_only_peers_that_the_settings_do_not_name_are_recorded(
-    level: int, peers: tuple[str, ...]
-) -> None:
+def test_only_peers_that_the_settings_do_not_name_are_recorded() -> None:
     """The file of a cluster that never changes stays as it is."""
     start = Start()
     start.settings = start.settings.model_copy(update={"join": ("10.0.0.1:7400",)})
     directory = start.open()
-    record_cluster(start.settings, directory, replace(map_of(), level=level))
-    assert directory.peers == peers
+    record_cluster(start.settings, directory, replace(map_of(), level=LEVEL))
+    assert directory.peers == ("10.0.0.3:7400",)
 
 
 async def test_damage_takes_precedence_over_a_replica_id_that_contradicts_the_settings() -> None:

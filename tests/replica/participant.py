@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.cluster.ids import META_GROUP, Index, PartitionId, group_of
-from kvstore.cluster.levels import LEVEL
-from kvstore.cluster.partition.meta import RaiseLevel
+from kvstore.cluster.ids import Index, PartitionId, group_of
 from kvstore.codec.change import ChangeStatus, decode_change_result
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.results import decode_results
@@ -45,13 +43,10 @@ def command_of(*steps):
 class Participant(World):
     """Three nodes with one partition."""
 
-    def __init__(self, level=LEVEL):
+    def __init__(self):
         super().__init__(partitions=1)
         self.until(self.serves)
         self.tick(RAFT.election_ticks_max)
-        for each in range(level):
-            self.members[self.leader_of(META_GROUP)].host.propose_meta(RaiseLevel(each + 1))
-        self.until(lambda: all(each.host.meta.map.level == level for each in self.nodes))
         self.leader = self.leader_of(GROUP)
         self.follower = next(each for each in self.members if each != self.leader)
         self.host = self.members[self.leader].host

@@ -26,6 +26,7 @@ from kvstore.cluster.ids import (
     group_of,
     member_of,
 )
+from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, PartitionInfo
 from kvstore.cluster.partition.placement import initial_map
@@ -292,8 +293,8 @@ class World:
     history: HistoryLimits = field(default_factory=HistoryLimits)
     disk_reserve_bytes: int = 1 << 12
     member_epochs: Mapping[ReplicaId, int] = field(default_factory=dict)
-    """The member epochs of nodes that joined all partitions by a move. If there are any, the
-    cluster is at feature level 1. The first node is the preferred leader."""
+    """The member epochs of nodes that joined all partitions by a move. The first node is the
+    preferred leader."""
     caches_headers: bool = False
     balancers_paused: bool = False
     """Whether the leader balancers are paused, so that leadership stays where it is."""
@@ -317,11 +318,8 @@ class World:
             ClusterSettings(self.partitions, min(3, self.size), 4096, 1 << 20),
             xxh3_64_intdigest,
         )
-        return (
-            first
-            if not self.member_epochs
-            else replace(first, level=1, partitions=self._moved(first))
-        )
+        partitions = self._moved(first) if self.member_epochs else first.partitions
+        return replace(first, level=LEVEL, partitions=partitions)
 
     def _moved(self, first: ClusterMap) -> tuple[PartitionInfo, ...]:
         def member(me: ReplicaId) -> MemberId:

@@ -46,7 +46,7 @@ def add_simulate(parser: Parser) -> None:
       snapshots   the same, with snapshots and backups of the whole cluster all the time
       overload    like mixed, while the nodes get more calls than they can serve
       thin-links  like mixed, beside large values; keys must be served while a fault lasts
-      upgrade     like mixed, while nodes of older releases are replaced
+      upgrade     like mixed, while the nodes are upgraded
       progress    no faults; a crowd keeps a key busy, and other calls must get a turn
       clones      crashes and pauses, while a clone of all volumes calls the cluster
       recovery    a majority is lost; kvstore recover is killed at any step and repeated

@@ -21,6 +21,7 @@ from urllib.parse import quote, unquote
 from hpack import Decoder
 from hpack.exceptions import HPACKError, OversizedHeaderListError
 
+from kvstore.cluster.levels import RELEASE
 from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 
 Headers = tuple[tuple[str, str], ...]
@@ -190,7 +191,7 @@ def request_block(
         (":authority", authority),
         ("te", "trailers"),
         ("content-type", "application/grpc"),
-        ("user-agent", "kvstore"),
+        ("user-agent", f"kvstore/{RELEASE}"),
     ]
     if timeout_ms is not None:
         headers.append(("grpc-timeout", _timeout(timeout_ms)))

@@ -23,6 +23,7 @@ from kvstore.cluster.ids import (
     member_of,
     replica_of,
 )
+from kvstore.cluster.levels import RELEASE
 from kvstore.cluster.links import CpuFigures, LinkFigures, LinkProbe
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
 from kvstore.cluster.raft.messages import (
@@ -91,6 +92,8 @@ class PeerHandshake:
     """How far the sender's commit log has got; None if not sent."""
     receiver_watermark: Watermark | None = None
     """What the sender has seen of the receiver's commit log."""
+    release: str = RELEASE
+    """The sender's release; empty if not sent."""
 
 
 def encode_peer_batch(
@@ -106,6 +109,7 @@ def encode_peer_batch(
     encoded_handshake.receiver_life = handshake.receiver_incarnation
     encoded_handshake.address = handshake.address
     encoded_handshake.level = handshake.level
+    encoded_handshake.release = handshake.release
     encoded_handshake.process = handshake.process
     encoded_handshake.recovery_index = handshake.recovery_index
     progress, watermark = handshake.progress, handshake.receiver_watermark
@@ -181,6 +185,7 @@ def decode_handshake(message: pb.Round) -> PeerHandshake:
         encoded_handshake.recovery_index,
         _decode_progress(encoded_handshake),
         _decode_watermark(encoded_handshake),
+        encoded_handshake.release,
     )
 
 

@@ -98,7 +98,7 @@ class FaultProfile:
     slow_reads_share: float = 0.0
     """Share of seeds in which reads miss the caches (runtime/slow_reads.py)."""
     upgrade_share: float = 0.3
-    """Share of seeds that begin with nodes of older releases."""
+    """Share of seeds that begin with nodes of the previous release."""
     cluster_sizes: tuple[int, ...] = (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7)
     """The numbers of initial nodes to draw from. Most profiles with shared keys have their own."""
     has_thin_links: bool = False

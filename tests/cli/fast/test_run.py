@@ -16,6 +16,7 @@ from kvstore.cli.fast import run as at_once
 from kvstore.cli.fast import short_call, short_fields, short_wire
 from kvstore.cli.fast.run import run_fast_path
 from kvstore.cli.fast.short_call import NeedsFullClient, SeedNodes
+from kvstore.cluster import levels
 from kvstore.codec import change, command, limits, record, results
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, map_pb2
 from kvstore.local import LocalCluster
@@ -258,6 +259,7 @@ def test_formats_and_limits_are_those_of_the_client() -> None:
     refusal = results.RESULTS_FORMAT, results.CommandOutcome.SESSION_UNKNOWN
     assert tuple(short_wire.SESSION_UNKNOWN) == refusal
     assert command.COMMAND_FORMAT == short_wire.COMMAND_FORMAT
+    assert (levels.BASE_LEVEL, levels.RELEASE) == (short_wire.BASE_LEVEL, short_wire.RELEASE)
     assert command._TIMED == short_wire.TIMED
     assert command._KNOWS_INTENTS == short_wire.KNOWS_INTENTS
     assert limits.KEY_BYTES_MAX == at_once._KEY_BYTES_MAX

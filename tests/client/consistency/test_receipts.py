@@ -14,6 +14,8 @@ from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster, dispatcher_of
 
+pytestmark = pytest.mark.usefixtures("scans_by_leaders")
+
 WRITES: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {
     "put": (("key", "1"), {}),
     "put with conditions": (("key", "1"), {"if_absent": True, "return_previous": True}),

@@ -4,9 +4,19 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore import Client, Touch, Unavailable
-from kvstore.cluster.levels import LEVEL
+from kvstore import AsyncClient, Client, Touch, Unavailable
+from kvstore.cluster.levels import BASE_LEVEL, LEVEL
 from kvstore.codec.change import ACTIONS, Action
+
+NEXT_LEVEL = LEVEL + 1
+
+
+@pytest.fixture
+def touch_is_new(monkeypatch):
+    """Makes the client one of a later release, which adds `touch`."""
+    monkeypatch.setitem(ACTIONS, Action.TOUCH, replace(ACTIONS[Action.TOUCH], level=NEXT_LEVEL))
+    for module in ("async_client", "txn.state"):
+        monkeypatch.setattr(f"kvstore.client.{module}.LEVEL", NEXT_LEVEL)
 
 
 async def in_run(kv):
@@ -24,28 +34,35 @@ WRITES = {
 
 
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
-async def test_an_action_waits_for_the_level_in_its_row(kv, cluster, monkeypatch, write):
-    monkeypatch.setitem(ACTIONS, Action.TOUCH, replace(ACTIONS[Action.TOUCH], level=LEVEL))
+async def test_an_action_waits_for_the_level_in_its_row(kv, cluster, touch_is_new, write):
     await kv.put("k", "v")
     calls = cluster.calls
     with pytest.raises(Unavailable, match="touch needs a newer release on all nodes"):
         await write(kv)
     assert cluster.calls == calls
 
-    cluster.level = LEVEL
+    cluster.level = NEXT_LEVEL
     cluster.epoch += 1
     await write(kv)
     assert cluster.calls > calls
 
 
-def test_a_blocking_transaction_waits_for_the_level_too(background, monkeypatch):
+def test_a_blocking_transaction_waits_for_the_level_too(background, touch_is_new):
     """Its commit begins in the caller's thread, which has no event loop to fetch the map."""
-    monkeypatch.setitem(ACTIONS, Action.TOUCH, replace(ACTIONS[Action.TOUCH], level=LEVEL))
     cluster = background.cluster
-    cluster.level = LEVEL - 1
     with Client(cluster.endpoints) as kv:
         kv.put("k", "v")
         with pytest.raises(Unavailable, match="touch needs a newer release on all nodes"):
             kv.run(lambda txn: txn.touch("k", 5), timeout_s=1)
-        cluster.level, cluster.epoch = LEVEL, cluster.epoch + 1
+        cluster.level, cluster.epoch = NEXT_LEVEL, cluster.epoch + 1
         kv.run(lambda txn: txn.touch("k", 5))
+
+
+async def test_a_client_refuses_a_cluster_below_the_base_level_and_says_what_to_do(cluster):
+    cluster.level = BASE_LEVEL - 1
+    async with AsyncClient(cluster.endpoints) as kv:
+        with pytest.raises(Unavailable, match=r"level 7, and this client needs 8: upgrade the"):
+            await kv.put("k", "v", timeout_s=0.5)
+        assert cluster.calls == 0
+        cluster.level = BASE_LEVEL
+        await kv.put("k", "v")

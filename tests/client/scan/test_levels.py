@@ -8,6 +8,8 @@ from kvstore import InvalidArgument
 from kvstore.client.scan.scan_part import LEVEL_KEYS_MIN
 from tests.client.fake_cluster import FakePartition
 
+pytestmark = pytest.mark.usefixtures("scans_by_leaders")
+
 
 def names_of(keys, prefix, separator):
     parts = (key[len(prefix) :].partition(separator) for key in keys if key.startswith(prefix))

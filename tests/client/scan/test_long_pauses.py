@@ -13,6 +13,8 @@ from kvstore.client.scan.scan import KEEP_ALIVE_AFTER_S
 from tests.client.fake_cluster import FakeCluster, dispatcher_of
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.usefixtures("scans_by_leaders")
+
 KEYS = [b"%03d" % number for number in range(100)]
 IDLE_STEPS_MAX = 6
 """Nodes close a view after 30 s without a request."""

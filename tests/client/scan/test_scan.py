@@ -18,6 +18,8 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import FakeCluster
 
+pytestmark = pytest.mark.usefixtures("scans_by_leaders")
+
 KEYS = [
     b"",
     b"a",

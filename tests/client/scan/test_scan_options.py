@@ -23,6 +23,8 @@ from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import FakeCluster, FakePartition, dispatcher_of
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.usefixtures("scans_by_leaders")
+
 Entries = dict[bytes, bytes]
 
 

@@ -25,7 +25,6 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import decode_records
 from kvstore.client.sync import blocking_reads, direct
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
-from kvstore.cluster.levels import LEVEL
 from kvstore.codec.byteslist import encode_optional_list
 from kvstore.codec.tokens import decode_cursor, encode_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2
@@ -53,7 +52,6 @@ def connect(background, patient):
             kv.get_many(ROWS)
         return kv
 
-    background.cluster.level = LEVEL
     with ExitStack() as clients:
         clients.enter_context(Client(background.cluster.endpoints, timeout_s=120)).put_many(ROWS)
         yield connect
@@ -441,7 +439,6 @@ def test_after_ctrl_c_no_read_gets_the_response_of_the_interrupted_scan(kv, on_s
 
 
 def test_parent_and_child_of_a_fork_read_at_the_same_time(background):
-    background.cluster.level = LEVEL
     run(
         background,
         """

@@ -28,7 +28,6 @@ from kvstore import (
 from kvstore.client.sync import background as background_module
 from kvstore.client.sync import handover
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
-from kvstore.cluster.levels import LEVEL
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
@@ -85,7 +84,6 @@ def call_with_timeout(call: Callable[[], Any]) -> Any:
 
 @pytest.fixture
 def kv(background: BackgroundCluster) -> Iterator[Client]:
-    background.cluster.level = LEVEL  # transactions and listings start in the calling thread
     with Client(background.cluster.endpoints, timeout_s=15) as kv:
         for _ in range(WARM_UP_CALLS):
             kv.put_many(dict.fromkeys(KEYS, "1"))

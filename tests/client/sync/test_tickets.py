@@ -3,7 +3,6 @@
 import asyncio
 
 from kvstore import Client
-from kvstore.cluster.levels import LEVEL
 
 
 async def test_an_update_earns_the_ticket_for_the_next(cluster):
@@ -22,6 +21,5 @@ async def test_an_update_earns_the_ticket_for_the_next(cluster):
                 kv.update("key", lambda old: (old or b"") + b"x")
             return kv.get("key")
 
-    cluster.level = LEVEL
     cluster.lead_all(1).always = report_a_delay  # and never issue a ticket
     assert await asyncio.to_thread(update) == 20 * b"x"

@@ -9,13 +9,11 @@ import pytest
 from kvstore import Client, NotANumber
 from kvstore.client.sync import handover
 from kvstore.client.txn.two_phase import TwoPhaseCommit
-from kvstore.cluster.levels import LEVEL
 from tests.client.sync.test_blocking_calls import lost, unanswered, wire  # noqa: F401 - a fixture
 
 
 @pytest.fixture
 def kv(background, patient):
-    background.cluster.level = LEVEL
     with Client(background.cluster.endpoints, timeout_s=30) as kv:
         for number in range(32):
             kv.put(f"warm/{number}", b"")

@@ -163,6 +163,7 @@ async def test_a_transient_rejection_is_hidden_from_the_caller(
 
 
 @pytest.mark.parametrize("do", [put, delete, get, scan])
+@pytest.mark.usefixtures("scans_by_leaders")
 async def test_an_invalid_section_is_not_tried_again(
     kv: AsyncClient, cluster: FakeCluster, do: Do
 ) -> None:

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from kvstore import AsyncClient, Client, Codec, DeadlineExceeded, Stale, TransactionConflict
-from kvstore.cluster.levels import LEVEL
 from tests.support.both_clients import blocking, run_program, with_both_clients
 from tests.support.usage import another_client
 
@@ -48,7 +47,6 @@ READS = [
 
 @pytest.fixture
 def endpoints(background):
-    background.cluster.level = LEVEL
     return background.cluster.endpoints
 
 
@@ -142,7 +140,7 @@ async def test_each_write_relies_on_a_read_by_a_task_of_the_function(cluster, kv
             await another_client(kv).put(KEY, "0")
             write(txn)
 
-    cluster.level, seen = LEVEL, []
+    seen = []
     await kv.put(KEY, "1")
     await kv.run(take_the_last)
     assert (seen, await kv.get(KEY)) == ([b"1", b"0"], b"0")

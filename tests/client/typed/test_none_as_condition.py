@@ -4,7 +4,6 @@ import pytest
 
 from kvstore import Codec, ConditionFailed, Delete, PermissionDenied, Put
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.cluster.levels import LEVEL
 
 CODECS = {"bytes": None, "text": Codec.TEXT, "json": Codec.JSON, "typed": Codec.of(str | None)}
 STORED = [None, b"null", b" null", b"", b'"ada"']
@@ -33,11 +32,6 @@ RAW_WRITES = {
     "transaction": lambda kv, **condition: kv.transaction(then=[Delete("key", **condition)]),
     "put if absent": lambda kv, **condition: kv.put("key", "new", if_absent=True, **condition),
 }
-
-
-@pytest.fixture(autouse=True)
-def current_level(cluster):
-    cluster.level = LEVEL
 
 
 async def holds(kv, stored, write):

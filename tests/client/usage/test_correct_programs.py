@@ -8,7 +8,6 @@ from collections import UserList
 import pytest
 
 from kvstore import Client, Codec, Compare, Put
-from kvstore.cluster.levels import LEVEL
 from tests.support.both_clients import run_program, with_both_clients
 
 PROGRAMS = []
@@ -169,7 +168,6 @@ async def a_live_mapping_is_asked_for_any_key(kv):
 @with_both_clients
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_correct_program_runs_with_warnings_as_errors(kind, background, program):
-    background.cluster.level = LEVEL
     run_program(program, kind, background.cluster.endpoints)
 
 

@@ -21,7 +21,6 @@ from kvstore import (
     Unavailable,
 )
 from kvstore.client.values import ByKey
-from kvstore.cluster.levels import LEVEL
 from kvstore.codec.tokens import decode_cursor, encode_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client.fake_cluster import every_section
@@ -32,7 +31,6 @@ from tests.support.waiting import until
 @pytest.fixture(params=with_both_clients.args[1])
 def run(request, background):
     """Runs a program with each of the two clients."""
-    background.cluster.level = LEVEL
     return lambda program: run_program(program, request.param, background.cluster.endpoints)
 
 
@@ -218,7 +216,6 @@ def test_update_stores_and_returns_the_result_of_its_function(run):
 
 
 async def test_update_awaits_an_async_function(kv, cluster):
-    cluster.level = LEVEL
 
     async def double(old):
         await asyncio.sleep(0)

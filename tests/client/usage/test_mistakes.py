@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 from kvstore import UNSET, AsyncClient, Client, Codec, InvalidArgument, Put, UsageWarning
-from kvstore.cluster.levels import LEVEL
 from tests.support.both_clients import run_program, with_both_clients
 
 TRAPS = []
@@ -138,7 +137,6 @@ async def the_prefix_of_a_url_covers_other_names(kv):
 
 @pytest.fixture
 def endpoints(background):
-    background.cluster.level = LEVEL
     with Client(background.cluster.endpoints) as kv:
         kv.put_many(DATA)
     return background.cluster.endpoints

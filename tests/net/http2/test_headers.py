@@ -7,6 +7,7 @@ from hpack import Decoder, Encoder
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.cluster.levels import RELEASE
 from kvstore.net.http2 import headers as blocks
 from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 
@@ -106,7 +107,7 @@ def test_a_request_has_the_headers_that_grpc_requires() -> None:
         (":authority", "host:1"),
         ("te", "trailers"),
         ("content-type", "application/grpc"),
-        ("user-agent", "kvstore"),
+        ("user-agent", f"kvstore/{RELEASE}"),
         ("grpc-timeout", "250m"),
     ]
     assert "grpc-timeout" not in dict(read(blocks.request_block("/a.B/C", "host:1", None)))

@@ -262,15 +262,14 @@ def test_an_entry_of_an_unknown_kind_is_refused() -> None:
         decode_peer_batch(received)
 
 
-def test_messages_without_member_epochs_are_encoded_as_in_f8b6424() -> None:
-    """Nodes of that commit would silently ignore an unknown field, so they must not get any."""
+def test_messages_without_member_epochs_keep_their_encoding() -> None:
     messages: list[GroupMessage] = [
         (GroupId(1), APPEND),
         (GroupId(2), BEAT),
         (GroupId(2), VoteRequest(ME, PEER, Term(3), Index(4), Term(2))),
         (META_GROUP, LeadershipRequest(ME, PEER, [1, 3, 9, 5])),
     ]
-    handshake = PeerHandshake("cluster", 5, 7, "10.0.0.1:7001")
+    handshake = PeerHandshake("cluster", 5, 7, "10.0.0.1:7001", release="")
     assert encode_peer_batch(ME, PEER, handshake, messages).SerializeToString().hex() == (
         "080110021a07636c7573746572220a08021001180320042802220910129a0104010309052a21090500000000"
         "0000001107000000000000001a0d31302e302e302e313a3730303132190a0e03010305020401050203040901"

@@ -8,12 +8,12 @@ import pytest
 
 from kvstore.cluster.addresses import AddressBook
 from kvstore.cluster.ids import NodeId, PartitionId, ReplicaId
-from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.levels import BASE_LEVEL, BASE_RELEASE, LEVEL, RELEASE
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
 from kvstore.cluster.partition.meta import ReplaceReplica, apply
 from kvstore.cluster.watermarks import LogProgress, Run
 from kvstore.net.wire.peer import PeerHandshake
-from kvstore.service.peer.handshake import PeerHandshakes
+from kvstore.service.peer.handshake import _TOO_OLD_TICKS, PeerHandshakes
 from kvstore.service.peer.watermarks import PeerWatermarks
 
 NODES = {"n1": "a:1", "n2": "b:1", "n3": "c:1"}
@@ -129,7 +129,9 @@ def test_only_nodes_of_the_same_cluster_are_peers(known: str, said: str, fits: b
 def test_a_peer_that_numbers_the_nodes_differently_is_refused(
     sender: ReplicaId, to: ReplicaId
 ) -> None:
-    for harness in (HandshakeHarness(), HandshakeHarness(cluster_map=FIRST_MAP)):
+    *started, late = FIRST_MAP.nodes
+    waiting = replace(FIRST_MAP, nodes=(*started, replace(late, incarnation=0)))
+    for harness in (HandshakeHarness(), HandshakeHarness(cluster_map=waiting)):
         said = harness.rejection_of(sender, handshake_of(sender, 22, FIRST_START), to)
         assert said is not None
         assert "different --initial-nodes" in said
@@ -150,8 +152,9 @@ def test_the_order_of_the_initial_nodes_does_not_matter() -> None:
 
 
 def test_a_handshake_has_the_senders_address_and_the_incarnations_of_both_nodes() -> None:
-    handshake = HandshakeHarness(cluster_map=FIRST_MAP).handshake_for(TWO)
-    assert replace(handshake, progress=None) == PeerHandshake(
+    harness = HandshakeHarness(cluster_map=FIRST_MAP)
+    harness.book.record_announced(ONE, "a:1")
+    assert replace(harness.handshake_for(TWO), progress=None) == PeerHandshake(
         "the cluster", 11, 22, "a:1", LEVEL, process=1
     )
     assert HandshakeHarness("the cluster").handshake_for(TWO) == PeerHandshake(
@@ -251,17 +254,41 @@ def test_a_second_process_with_the_same_data_is_rejected_while_the_first_is_aliv
 
 
 def test_a_release_that_does_not_know_the_clusters_level_is_refused() -> None:
-    harness = HandshakeHarness(cluster_map=replace(FIRST_MAP, level=LEVEL))
-    assert harness.rejection_of(TWO, handshake_of(TWO, 22)) is None
-    said = harness.rejection_of(TWO, replace(handshake_of(TWO, 22), level=LEVEL - 1))
-    assert said is not None
-    assert said.endswith(f"supports only {LEVEL - 1}: start a newer release there")
-    assert (
-        HandshakeHarness(cluster_map=FIRST_MAP).rejection_of(
-            TWO, replace(handshake_of(TWO, 22), level=0)
-        )
-        is None
+    harness = HandshakeHarness(cluster_map=replace(FIRST_MAP, level=LEVEL + 1))
+    assert harness.rejection_of(TWO, replace(handshake_of(TWO, 22), level=LEVEL + 1)) is None
+    assert harness.rejection_of(TWO, replace(handshake_of(TWO, 22), release="0.3.1")) == (
+        f"node n2 runs release 0.3.1 that supports only feature level {LEVEL}, and needs"
+        f" {LEVEL + 1}: upgrade it to {RELEASE}"
     )
+
+
+@pytest.mark.parametrize(
+    ("level", "advice"),
+    [
+        (None, f"first upgrade all to {BASE_RELEASE}"),
+        (0, f"first upgrade all to {BASE_RELEASE}"),
+        (BASE_LEVEL - 1, f"first upgrade all to {BASE_RELEASE}"),
+        (BASE_LEVEL, f"upgrade it to {RELEASE}"),
+    ],
+)
+def test_a_peer_below_the_base_level_is_refused_and_told_what_to_do(level, advice) -> None:
+    harness = HandshakeHarness(
+        "the cluster", cluster_map=None if level is None else replace(FIRST_MAP, level=level)
+    )
+    said = harness.rejection_of(TWO, replace(handshake_of(TWO, 22), level=BASE_LEVEL - 1))
+    assert said.endswith(advice)
+    assert harness.handshakes.release_warnings == [said]
+    assert harness.rejection_of(TWO, handshake_of(TWO, 22)) is None
+    assert harness.handshakes.release_warnings == []
+
+
+def test_the_warning_of_an_old_peer_ends_when_that_peer_stops_calling() -> None:
+    harness = HandshakeHarness(cluster_map=FIRST_MAP)
+    harness.rejection_of(TWO, replace(handshake_of(TWO, 22), level=0))
+    for _ in range(_TOO_OLD_TICKS):
+        assert harness.handshakes.release_warnings
+        harness.handshakes.tick()
+    assert harness.handshakes.release_warnings == []
 
 
 def test_a_node_that_missed_a_recovery_does_not_end_a_node_of_the_recovered_cluster() -> None:

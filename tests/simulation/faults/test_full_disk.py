@@ -26,6 +26,7 @@ def test_the_feature_level_is_persisted_once_the_disk_has_space_again() -> None:
         return len(maps) == len(nodes) and all(each and each.level >= level for each in maps)
 
     for node in nodes:
+        node.founding_level = 0
         node.start()
     assert kernel.run_until(10 * NS_PER_S, lambda: has_level(0))
     full = nodes[-1]

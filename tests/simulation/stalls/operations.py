@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvstore.client.admin.backup import snapshot_events
 from kvstore.client.admin.stopping import StopCheck
 from kvstore.cluster.ids import group_of
-from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.levels import BASE_LEVEL, LEVEL
 from kvstore.proof.simulation.backups import simulated_backups
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.machine import LOAD_USER, MachineState
@@ -67,8 +67,8 @@ def rolling_restart(site: Site, _callers: Callers) -> None:
 
 
 def upgrade(site: Site, _callers: Callers) -> None:
-    """A rolling restart that waits for the leaders after each node, and raises the level."""
-    assert site.cluster.newest_map().level < LEVEL
+    """A rolling restart that waits for the leaders after each node, and ends at our level."""
+    assert site.cluster.newest_map().level == BASE_LEVEL
     for node in site.cluster.nodes:
         node.level = LEVEL
         _restart(site, node, 0.5)

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.levels import BASE_LEVEL, LEVEL
 from kvstore.proof.simulation.runtime.machine import MachineState
 from tests.simulation.access.site import a_site
 from tests.simulation.stalls import operations
@@ -50,7 +50,7 @@ def has_quiet_partitions(site):
 @pytest.mark.parametrize("layout", LAYOUTS, ids=lambda each: "-".join(filter(None, map(str, each))))
 @pytest.mark.parametrize("operation", operations.OPERATIONS, ids=lambda each: each.__name__)
 def test_no_call_stalls_during_a_planned_operation(operation, layout):
-    level = LEVEL - (operation is operations.upgrade)
+    level = BASE_LEVEL if operation is operations.upgrade else LEVEL
     with a_used_site(LAYOUTS.index(layout), *layout, level=level) as (site, callers):
         if "quiet" in layout:
             site.until(lambda: has_quiet_partitions(site))

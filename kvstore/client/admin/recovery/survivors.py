@@ -15,6 +15,7 @@ from typing import Final
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId, group_of
+from kvstore.cluster.levels import BASE_LEVEL
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.recovery import CALLERS_WAIT_S, describe_split
 from kvstore.errors import InvalidArgument, Unavailable
@@ -99,7 +100,10 @@ class RecoveryCalls:
 
     async def fetch_report(self, address: str) -> pb.SurveyResponse | None:
         """Returns the report of the node at `address`, or None if trying again may help."""
-        return await self.call(address, SURVEY, pb.SurveyRequest())
+        report = await self.call(address, SURVEY, pb.SurveyRequest())
+        if report is not None and report.level < BASE_LEVEL:
+            raise _too_old_error(address)
+        return report
 
     async def call(
         self, address: str, method: Method[Q, R], request: Q, timeout_s: float | None = None
@@ -111,9 +115,7 @@ class RecoveryCalls:
         except CallFailed as error:
             failure = classify_error(error)
             if error.code is Code.UNIMPLEMENTED:
-                raise InvalidArgument(
-                    f"the node at {address} runs an older release: upgrade it, and {REPEAT}"
-                ) from None
+                raise _too_old_error(address) from None
             if failure.verdict in (
                 RetryVerdict.INVALID,
                 RetryVerdict.STRANGER,
@@ -127,6 +129,10 @@ class RecoveryCalls:
             return None
         self.problems.pop(address, None)
         return response
+
+
+def _too_old_error(address: str) -> InvalidArgument:
+    return InvalidArgument(f"the node at {address} runs an older release: upgrade it, and {REPEAT}")
 
 
 class SurvivorSearch:
@@ -147,7 +153,7 @@ class SurvivorSearch:
         responded by `deadline_s`.
         """
         survey = await self._survey_until(deadline_s)
-        uptimes_s = [each.uptime_s for each in survey.reports.values() if each.HasField("uptime_s")]
+        uptimes_s = [each.uptime_s for each in survey.reports.values()]
         wait_s = CALLERS_WAIT_S - min(uptimes_s, default=CALLERS_WAIT_S)
         if wait_s <= 0:
             return survey

@@ -111,7 +111,7 @@ class LargeCommit(TwoPhaseCommit):
             raise
         self.intents_released.add_done_callback(lambda _: slots.release())
         self._began_s, self._hold_s = self._dispatcher.loop.time(), two_phase.TIMEOUT_MS_MAX / 1000
-        if not self._may_renew():
+        if not self._has_writes():
             self._hold_s += allowance_s(size.keys, size.bytes)
         try:
             await self.commit(in_order=in_order)

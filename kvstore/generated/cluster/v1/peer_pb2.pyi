@@ -121,7 +121,7 @@ class TracedEntry(_message.Message):
     def __init__(self, group_id: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., span: _Optional[bytes] = ...) -> None: ...
 
 class Introduction(_message.Message):
-    __slots__ = ("life", "receiver_life", "address", "level", "process", "recovery_index", "synced_batch", "runs", "served_run", "receiver_batch", "receiver_run")
+    __slots__ = ("life", "receiver_life", "address", "level", "process", "recovery_index", "synced_batch", "runs", "served_run", "receiver_batch", "receiver_run", "release")
     LIFE_FIELD_NUMBER: _ClassVar[int]
     RECEIVER_LIFE_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -133,6 +133,7 @@ class Introduction(_message.Message):
     SERVED_RUN_FIELD_NUMBER: _ClassVar[int]
     RECEIVER_BATCH_FIELD_NUMBER: _ClassVar[int]
     RECEIVER_RUN_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     life: int
     receiver_life: int
     address: str
@@ -144,7 +145,8 @@ class Introduction(_message.Message):
     served_run: int
     receiver_batch: int
     receiver_run: int
-    def __init__(self, life: _Optional[int] = ..., receiver_life: _Optional[int] = ..., address: _Optional[str] = ..., level: _Optional[int] = ..., process: _Optional[int] = ..., recovery_index: _Optional[int] = ..., synced_batch: _Optional[int] = ..., runs: _Optional[_Iterable[int]] = ..., served_run: _Optional[int] = ..., receiver_batch: _Optional[int] = ..., receiver_run: _Optional[int] = ...) -> None: ...
+    release: str
+    def __init__(self, life: _Optional[int] = ..., receiver_life: _Optional[int] = ..., address: _Optional[str] = ..., level: _Optional[int] = ..., process: _Optional[int] = ..., recovery_index: _Optional[int] = ..., synced_batch: _Optional[int] = ..., runs: _Optional[_Iterable[int]] = ..., served_run: _Optional[int] = ..., receiver_batch: _Optional[int] = ..., receiver_run: _Optional[int] = ..., release: _Optional[str] = ...) -> None: ...
 
 class CommonMessages(_message.Message):
     __slots__ = ("numbers", "entry_terms", "entry_kinds", "entry_data", "stays")

@@ -16,8 +16,7 @@ pair. These profiles use the workload, or parts of it:
 - `slow-reads`: the mixed workload on slow disks: any key may miss the cache, any page may end
   early, and some reads outlast an election or a move.
 - `thin-links`: the mixed workload at 10 or 50 Mbit/s, beside large values and a fault that lasts.
-- `upgrade`: the mixed workload while the cluster is upgraded from an earlier feature level. The
-  workload starts at level 1, the first with a change stream.
+- `upgrade`: the mixed workload while the cluster is upgraded from an earlier feature level.
 - `coordination`: elections and registrations under faults; both must be back within two TTLs.
 - `progress`: the progress checks, without faults.
 
