@@ -30,7 +30,9 @@ from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Gap, Period
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import HOST, free_ports
+from kvstore.node.clocks_file import load_clocks, save_clocks
 from kvstore.security.tls import Tls
+from kvstore.system.real import SystemFileSystem
 from tests.conftest import error_line
 from tests.datatools.archive.conftest import (
     TIMEOUT_S,
@@ -293,6 +295,30 @@ def test_a_recovery_leaves_a_gap_and_keeps_the_states_before_it(command, folder,
     assert state_at(folder, None, tmp_path / "state")[b"key"] == b"after"
     with pytest.raises(ConfigurationError, match=format_time(before.end_ms)[:19]):
         state_at(folder, gap.end_ms - 1, tmp_path / "state")
+
+
+def test_an_outage_of_an_hour_loses_no_change(folder, tmp_path):
+    with (
+        LocalCluster(nodes=1, partitions=2) as cluster,
+        Client(cluster.endpoints, timeout_s=TIMEOUT_S) as kv,
+        backing_up(folder, *at(cluster), stderr=subprocess.DEVNULL),
+    ):
+        kv.put("token", "x", ttl=600)
+        await_mark(folder, kv)
+        kv.put("session", "x", ttl=7200)
+        cluster.kill("n1")
+        (path,) = cluster.data_dir.glob("**/log/clocks")
+        files, log_folder = SystemFileSystem(), str(path.parent)
+        an_hour_older = {
+            group: each._replace(offset_ms=each.offset_ms - 3_600_000)
+            for group, each in load_clocks(files, log_folder).items()
+        }
+        assert save_clocks(files, log_folder, an_hour_older)
+        cluster.start("n1")
+        assert kv.get("token") is None
+        await_mark(folder, kv)
+        assert state_at(folder, None, tmp_path / "state") == dict(kv.scan())
+    assert len(list(folder.glob("bases/*"))) == 1  # a break of the chain would need another
 
 
 class FillingStore(DirectoryStore):
