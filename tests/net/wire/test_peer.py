@@ -96,7 +96,9 @@ REPORTS = st.lists(st.tuples(ALLEGIANCES, INDEX), max_size=3).map(
 )
 MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
     st.builds(VoteRequest, st.just(ME), st.just(PEER), TERM, INDEX, TERM, FLAG, FLAG),
-    st.builds(VoteResponse, st.just(ME), st.just(PEER), TERM, FLAG, FLAG),
+    st.builds(
+        VoteResponse, st.just(ME), st.just(PEER), TERM, FLAG, FLAG, st.integers(0, 2**64 - 1)
+    ),
     appends(),
     st.builds(AppendResponse, st.just(ME), st.just(PEER), TERM, FLAG, INDEX, INDEX, TERM),
     st.builds(
