@@ -14,7 +14,7 @@ from kvstore.node.datadir.checksummed_file import (
     write_file,
 )
 from kvstore.node.outdated.files import read_watermarks
-from kvstore.replica.downtime import ClockReading, Readings
+from kvstore.replica.log.downtime import ClockReading, Readings
 from kvstore.system.environment import FileSystem
 
 CLOCKS_NAME: Final = "clocks"

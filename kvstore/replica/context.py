@@ -22,7 +22,7 @@ from kvstore.codec.limits import KEYS_PER_READ_MAX
 from kvstore.codec.peer.host_messages import KeepAliveReply
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import Admission
-from kvstore.replica.downtime import ClockStore, is_skip
+from kvstore.replica.log.downtime import ClockStore, is_skip
 from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.replica import Replica
 from kvstore.replica.space import SpaceMonitor

@@ -4,7 +4,7 @@ A partition's clock is recorded in its log (storage/state/expiry.py). The leader
 node's monotonic clock, so a key expires early only if that clock runs fast or jumps. Without a
 leader the clock stands still, and a new leader resumes from the time in the log. A leader therefore
 logs the time periodically, as long as any key has a TTL. After a long downtime, a new leader skips
-to a later time (downtime.py).
+to a later time (log/downtime.py).
 
 Many keys may expire at once, and they are removed gradually. No request waits for that backlog: if
 a read or a write depends on an expired key, that key's expiry is logged first. The response is then
@@ -35,7 +35,7 @@ from kvstore.codec.steps import keys_of
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.allowance import TickAllowance
-from kvstore.replica.downtime import Downtimes
+from kvstore.replica.log.downtime import Downtimes
 from kvstore.replica.part import HostPart
 from kvstore.replica.pending_ttls import KeyExpiry, PendingTtls, prepared_expiries
 from kvstore.replica.replica import Replica
@@ -150,7 +150,7 @@ class KeyExpirer(HostPart):
 
         The entry travels and commits with the term's first one, for which all reads wait.
         """
-        first_ms = self._downtimes.first_time_ms(replica)
+        first_ms = self._downtimes.first_time_ms(replica.group, leader_term.term)
         if first_ms > leader_term.clock_ms:
             leader_term.clock_ms = first_ms
             with contextlib.suppress(ProposalRefused):

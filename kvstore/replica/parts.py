@@ -17,8 +17,8 @@ from kvstore.replica.disk.range_reads import RangeReads
 from kvstore.replica.disk.read_ahead import ReadAhead
 from kvstore.replica.disk.waits import DiskWaits
 from kvstore.replica.disk.write_gate import WriteGate
-from kvstore.replica.downtime import Downtimes
 from kvstore.replica.expiry import KeyExpirer
+from kvstore.replica.log.downtime import Downtimes
 from kvstore.replica.log.log_pipeline import LogPipeline, PendingReady
 from kvstore.replica.old_results import IdleResultCleaner
 from kvstore.replica.part import HostPart

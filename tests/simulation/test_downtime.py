@@ -15,7 +15,7 @@ from kvstore.node import node as node_module
 from kvstore.node.clocks_file import load_clocks, save_clocks
 from kvstore.node.outdated.files import read_watermarks, write_watermarks
 from kvstore.replica import expiry
-from kvstore.replica.downtime import ClockReading, ClockStore
+from kvstore.replica.log.downtime import ClockReading, ClockStore
 from kvstore.replica.space import Space
 from tests.simulation.gateways.site import LARGE, Gateway, a_stage_for_gateways
 from tests.simulation.stage import a_stage, key_in, replica_of

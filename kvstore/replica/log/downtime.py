@@ -19,7 +19,6 @@ from kvstore.cluster.ids import GroupId, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind, VoteResponse
 from kvstore.codec.command import clock_of, is_timed, kinds_of
 from kvstore.replica.part import HostPart
-from kvstore.replica.replica import Replica
 from kvstore.system.environment import Worker
 
 GRACE_MS: Final = 60_000
@@ -120,20 +119,19 @@ class Downtimes(HostPart):
         reading = self._readings.get(group)
         return 0 if reading is None else max(0, self._store.wall_ms() - reading.offset_ms)
 
-    def on_vote(self, replica: Replica, vote: VoteResponse) -> None:
-        """Notes the estimate in `vote`, if the vote may elect `replica`."""
-        term = replica.core.term
-        if vote.granted and not vote.pre_vote and vote.term == term and not replica.is_leader:
-            self._least_votes[replica.group] = term, self._least_with(replica, vote.estimate_ms)
+    def on_vote(self, group: GroupId, term: Term, vote: VoteResponse) -> None:
+        """Notes the estimate in `vote`, if the vote counts in the replica's current `term`."""
+        if vote.granted and not vote.pre_vote and vote.term == term:
+            self._least_votes[group] = term, self._least_with(group, term, vote.estimate_ms)
 
-    def first_time_ms(self, replica: Replica) -> int:
-        """Returns the time to which the partition's clock may skip now that `replica` is elected.
+    def first_time_ms(self, group: GroupId, term: Term) -> int:
+        """Returns the time to which the clock may skip now that this node is elected in `term`.
 
         Enforces invariant X3 of docs/internals/protocols.md.
         """
-        return self._least_with(replica, self.estimate_ms(replica.group)) - GRACE_MS
+        return self._least_with(group, term, self.estimate_ms(group)) - GRACE_MS
 
-    def _least_with(self, replica: Replica, estimate_ms: int) -> int:
-        """Returns the least of `estimate_ms` and the estimates in the votes of the current term."""
-        term, least_ms = self._least_votes.get(replica.group, (None, 0))
-        return min(estimate_ms, least_ms) if term == replica.core.term else estimate_ms
+    def _least_with(self, group: GroupId, term: Term, estimate_ms: int) -> int:
+        """Returns the least of `estimate_ms` and the estimates in the votes of `term`."""
+        voted_in, least_ms = self._least_votes.get(group, (None, 0))
+        return min(estimate_ms, least_ms) if voted_in == term else estimate_ms
