@@ -107,6 +107,17 @@ def test_ttls_run_on_without_a_majority(stage):
     assert 0 <= keys.late_s() < LATE_S_MAX
 
 
+def test_a_voter_that_has_missed_the_first_ttl_confirms_the_downtime(stage):
+    leader = stage.leader(0)
+    absent, third = stage.others(leader)
+    absent.crash()
+    keys = Keys(stage)
+    third.crash()
+    outage(stage, HOUR_S, [leader])
+    absent.start()
+    assert 0 <= keys.late_s() < LATE_S_MAX
+
+
 @pytest.mark.parametrize("survivors", [1, 2])
 def test_ttls_run_on_through_an_outage_that_ends_in_a_recovery(survivors):
     with a_stage(nodes=2 * survivors + 1, replicas=2 * survivors + 1) as stage:

@@ -71,6 +71,14 @@ class Downtimes(HostPart):
         self._least_votes: dict[GroupId, tuple[Term, int]] = {}
         """The last term in which each replica got votes, and the least estimate in them."""
 
+    def add(self, group: GroupId, clock_ms: int) -> None:
+        """Begins to measure from `clock_ms`, unless an earlier process has begun.
+
+        The replica's vote then confirms a downtime even if it has missed the first logged time.
+        """
+        if group not in self._readings:
+            self.note(group, clock_ms, resumed_ms=0)
+
     def on_appended(self, group: GroupId, entries: Sequence[Entry]) -> None:
         """Notes the times in `entries`, which are about to be written to the log."""
         for position, entry in enumerate(entries):
