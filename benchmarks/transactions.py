@@ -57,8 +57,6 @@ def main(arguments: Sequence[str]) -> None:
 
 async def _measure(endpoints: str, rounds: int, seconds: float) -> Runs:
     async with AsyncClient(endpoints, timeout_s=_TIMEOUT_S) as kv:
-        while not (await kv.cluster_map()).level:  # noqa: ASYNC110 - the cluster has just started
-            await asyncio.sleep(0.1)
         await kv.put_many({_account(number): "1000" for number in range(ACCOUNTS)})
 
         async def put(random: Random) -> int:

@@ -19,9 +19,9 @@ incarnation that voted before."""
 MemberId = NewType("MemberId", int)
 """Identifies one period of a node's membership in a group: `member epoch * 2**32 + replica id`.
 
-The member epoch is the epoch of the map that added the member; it is 0 for all
-members known to release 0.1.0. A node that leaves a group and returns is a new member, so its old
-votes and late acknowledgements do not count.
+The member epoch is the epoch of the map that added the member; it is 0 for the
+members that a group had from its start. A node that leaves a group and returns is a new member, so
+its old votes and late acknowledgements do not count.
 """
 
 GroupId = NewType("GroupId", int)

@@ -77,7 +77,7 @@ class CpuFigures:
 
 @dataclass(slots=True)
 class LinkProbe:
-    """A keep-alive that measures its link. Older releases ignore it, and send none."""
+    """A keep-alive that measures its link."""
 
     sender: MemberId
     to: MemberId
@@ -100,7 +100,7 @@ class LinkProbe:
     sync_s: float | None = None
     """How long the sender's log writes take (fitness/slow_disk.py); None if that is unknown."""
     cpu: CpuFigures | None = None
-    """None if the sender has just started, or runs a release before 0.10.0."""
+    """None if the sender has just started."""
     has_backlog: bool = False
     """Whether the sender is slow to apply committed entries (fitness/backlog.py)."""
     paused_groups: tuple[GroupId, ...] = ()

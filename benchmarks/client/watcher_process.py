@@ -61,7 +61,7 @@ async def watch_with_grpc(endpoints: str, number: int, begun: OnStarted, on_valu
     request = pb.WatchRequest(prefix=prefix_of(number))
     for turn in count(number):
         try:
-            link = await connect(addresses[turn % len(addresses)], _TIMEOUT_S, is_direct=False)
+            link = await connect(addresses[turn % len(addresses)], _TIMEOUT_S)
         except CONNECT_ERRORS:
             await asyncio.sleep(_RETRY_S)
             continue

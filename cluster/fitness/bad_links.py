@@ -122,7 +122,7 @@ def _are_in_different_zones(cluster_map: ClusterMap, one: ReplicaId, other: Repl
 def is_gathered_on(cluster_map: ClusterMap, node: ReplicaId) -> bool:
     """Returns whether `kvstore leaders gather` has put the leaders on `node` or its zone, which
     then leads however far away the others are."""
-    if cluster_map.gathered_on:  # recorded from feature level 4 on
+    if cluster_map.gathered_on:
         return node in cluster_map.replicas_named(cluster_map.gathered_on)
     infos, held = cluster_map.partitions, cluster_map.partitions_of(node)
     return len(held) > 1 and all(

@@ -4,8 +4,7 @@ A node that is merely busy has late ticks too, but uses more CPU time than its p
 groups over would only pass the load around. On a busy host, the ticks of all nodes are late.
 
 Periods are measured by the clock, because a node that is short of CPU skips ticks. A single pause
-is one period, however long it is. Nodes tell each other their figures in link probes (../links.py),
-which peers before release 0.10.0 do not.
+is one period, however long it is. Nodes tell each other their figures in link probes (../links.py).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Completion with Tab, in `kvstore shell`, bash, zsh, fish and PowerShell.
 
 The scripts of --show-completion run kvstore with `_KVSTORE_COMPLETE=complete_SHELL`, and pass the
-typed line in other variables. Scripts that older releases installed use the same variables.
+typed line in other variables.
 """
 
 from __future__ import annotations

@@ -16,8 +16,8 @@ from kvstore.codec.tags import routing_key
 OWNER_RANDOM_BYTES: Final = 8
 UNNAMED_MARK: Final = b"\xfflck\0id:"
 NAMED_MARK: Final = b"\xfflck\0by:"
-"""One of the two marks follows the random bytes of a lock's value. Clients before 0.6.0 write more
-random bytes instead, and know only the last four bytes of NAMED_MARK."""
+"""One of the two marks follows the random bytes of a lock's value. Locks that were stored before
+0.6.0 have more random bytes instead."""
 QUEUE_INFIX: Final = b"/queue/"
 QUEUE_MARKER: Final = bytes(OWNER_RANDOM_BYTES) + UNNAMED_MARK
 """The value of the key that marks a lock's queue. No client reads it."""

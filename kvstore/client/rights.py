@@ -67,8 +67,8 @@ class _LastAnswer:
 async def fetch_rights(core: ClientCore, timeout_s: float | None = None) -> OwnRights:
     """Returns the rights of the client's user. Raises Unauthenticated, or the error of connecting.
 
-    They are unknown if no node says, as on releases before 0.13.0. A client without a token and
-    without TLS does not ask, because it may do either everything or nothing.
+    They are unknown if no node responds. A client without a token and without TLS does not ask,
+    because it may do either everything or nothing.
     """
     if core.login is NO_LOGIN and core.tls is None:
         return OwnRights()

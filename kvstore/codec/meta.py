@@ -22,8 +22,8 @@ command   {"format": 1, "kind": "bootstrap_cluster", "map": map}
           and so on: `_COMMANDS` has the fields of each kind
 ```
 
-A map is written in the lowest format that can represent it, so nodes of release 0.1.0 store the
-same bytes as newer nodes until the feature level is raised.
+A map is written in the lowest format that can represent it, so replicas of any release
+reach the same bytes from the same log.
 
 The format is JSON because these values are rare, and people read them when something is wrong. The
 encoding is canonical: sorted keys, no spaces, ASCII. A missing, unknown, duplicate or mistyped

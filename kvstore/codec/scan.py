@@ -10,8 +10,7 @@ page       u8 format = 1 | u8 more | list of keys | list of records (empty when 
 ```
 
 A `view` is a snapshot that the node keeps open for the scan. An absent `end` means no upper bound.
-`more` says that the page ended before the range did. Format 1 is used whenever it suffices, so that
-older nodes and clients can read it.
+`more` says that the page ended before the range did. Format 1 is used whenever it suffices.
 
 A consistent scan is a series of short reads of one view. A stream would tie the scan to one
 connection and one pace. The client chooses the view's id, so a retried request finds the same view.

@@ -58,7 +58,7 @@ from kvstore.codec.transaction import (
 
 STEP_FORMAT: Final = 1
 PIECE_FORMAT: Final = 2
-"""The format of a prepare that is a piece of a large transaction, from feature level 3 on."""
+"""The format of a prepare that is a piece of a large transaction."""
 ID_BYTES: Final = 16
 WRITES_MAX: Final = (1 << 32) - 1
 """The largest count of writes that steps, responses and transaction statuses can carry."""
@@ -66,7 +66,7 @@ INTENT_MS_MAX: Final = 2000
 """Nodes abort a transaction that is undecided this long after a prepare, whatever its timeout,
 unless it has a lease."""
 PIECE_MS_MAX: Final = 30_000
-"""Replaces INTENT_MS_MAX for a large transaction. Clients need that below feature level 4."""
+"""Replaces INTENT_MS_MAX for a large transaction. One that only reads gets no lease."""
 LEASE_MS_MAX: Final = 10_000
 """The longest time for which one renewal protects a transaction."""
 HOLD_MS_MAX: Final = 300_000

@@ -48,7 +48,7 @@ from kvstore.codec.record import Record
 
 TRANSACTION_FORMAT: Final = 1
 RANGES_FORMAT: Final = 2
-"""The format of a transaction with range checks, from feature level 2 on."""
+"""The format of a transaction with range checks."""
 OPERATIONS_MAX: Final = 1024
 """The limit on the number of comparisons, and on the number of operations in each branch."""
 KEYS_END: Final = b"\xff" * (KEY_BYTES_MAX + 1)

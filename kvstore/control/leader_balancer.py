@@ -33,7 +33,7 @@ from kvstore.replica.host import Host
 _OUTREACHED_ROUNDS: Final = 5
 """A peer's figures are older than this node's, so a dead voter at first looks like a cut link."""
 _DOUBLINGS_MAX: Final = 6
-"""That wait doubles each time a group comes back: nodes of release 0.5.0 return it at once."""
+"""That wait doubles each time a group comes back, so that its leader does not flap."""
 
 
 class LeaderBalancer:

@@ -39,7 +39,7 @@ class SectionStatus(IntEnum):
     """Definite: the user lacks a permission, which the result names."""
     READ_ONLY = 11
     """Definite: the operations that the result names write read-only keys. Sent as DENIED with a
-    flag, because clients before release 0.4.0 would retry after an unknown status."""
+    flag."""
     ASK_LEADERS = 12
     """Definite: this node does not serve the merged scan, for the reason in the result."""
 

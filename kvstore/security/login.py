@@ -23,8 +23,7 @@ BEARER: Final = "Bearer "
 USER_HEADER: Final = "kvstore-user"
 """Trusted only from nodes. An empty value forwards the call of an anonymous caller."""
 TOKEN_ID_HEADER: Final = "kvstore-token-id"  # noqa: S105 - a name
-"""Names the token of a forwarded call, because the forwarding node may have missed its revocation.
-Nodes before 0.13.0 neither send nor read it."""
+"""Names the token of a forwarded call, since the forwarder may have missed its revocation."""
 RELOAD_INTERVAL_S: Final = 0.5
 """The shortest interval between routine checks of a token file for changes."""
 

@@ -256,7 +256,7 @@ def test_a_process_that_is_often_held_up_has_no_bad_links(world: Network) -> Non
         world.assert_all_stay_fit(PERIOD)
 
 
-def test_peers_of_an_older_release_send_no_probes_and_prove_nothing() -> None:
+def test_peers_that_send_no_probes_prove_nothing() -> None:
     old = Network(passes=lambda route, message: not isinstance(message, LinkProbe))
     old.settle()
     old.lose_packets(lambda route: ONE in route)

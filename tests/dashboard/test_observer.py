@@ -1,4 +1,4 @@
-"""The observer keeps working with unreachable or older nodes."""
+"""The observer keeps working with nodes that do not respond to all calls."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def test_a_poll_of_an_unreachable_cluster_reports_the_problem() -> None:
     assert view.hot_keys == ()
 
 
-async def test_nodes_of_an_older_release_have_a_status_and_no_metrics() -> None:
+async def test_nodes_that_report_no_metrics_still_have_a_status() -> None:
     async with running() as cluster, AsyncClient(cluster.endpoints) as kv:
         observer = ClusterObserver(kv)
         view = await observer.poll()

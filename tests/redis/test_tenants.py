@@ -15,7 +15,6 @@ from kvstore import AsyncClient, LocalCluster, PermissionDenied, Tls
 from kvstore.client.admin.access import UserManager
 from kvstore.redis.core.command import CommandFlag
 from kvstore.redis.core.layout import KeyLayout
-from kvstore.redis.notifications import setting
 from kvstore.redis.notifications.channels import EVENTS, SETTING, KeyspaceEvent
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.security.access import Role
@@ -82,10 +81,7 @@ async def until_end(listener: Peer, publisher: Peer) -> list[Any]:
 
 async def test_tenants_are_isolated(
     secure: LocalCluster,  # noqa: F811
-    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(setting, "GRANT_S", 1.0)
-
     def connect(token: str | None) -> AsyncClient:
         tls = Tls(secure.tls.ca)
         return AsyncClient(secure.endpoints, tls=tls, token=token, timeout_s=TIMEOUT_S)

@@ -160,7 +160,7 @@ def test_gathered_leaders_stay_although_one_of_their_links_is_cut():
         assert leads(chosen) == PARTITIONS
 
 
-def test_a_group_that_an_earlier_release_keeps_returning_is_handed_over_ever_more_rarely():
+def test_a_group_that_a_peer_keeps_returning_is_handed_over_ever_more_rarely():
     with a_stage() as stage:
         one, bridge, other = stage.cluster.nodes
         bridge.host.links.count_cuts = lambda voters: {}

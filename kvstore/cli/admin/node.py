@@ -36,8 +36,8 @@ def add_ok_to_stop(parser: Parser) -> None:
 
     A group whose members are changing needs that majority before and after the change. Whatever is
     unknown counts as down, so each remaining node must sync its disk within 2 s of the question.
-    Nodes before 0.9.0 skip that test. kvstore status and the dashboard try each node and each zone
-    in the same way, to say which losses the cluster survives.
+    kvstore status and the dashboard try each node and each zone in the same way, to say which
+    losses the cluster survives.
 
     JSON: {"ok", "nodes", "would_stop", "reasons"}.
     """

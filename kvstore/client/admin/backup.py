@@ -88,8 +88,7 @@ async def snapshot_events(
     """Yields the data of all partitions in order, from one snapshot taken during the call.
 
     `timeout_s` limits the time to take the snapshot, and then applies to each partition as
-    in `partition_events`. Raises Unavailable or ResourceExhausted. Unavailable is also
-    raised if the cluster is below feature level 2.
+    in `partition_events`. Raises Unavailable or ResourceExhausted.
 
     `on_snapshot` gets the partitions' clocks before the first event of each snapshot.
     """
@@ -269,7 +268,7 @@ async def _connect_to_node(
     login = Login(tuple(each for each in headers if each[0] != NODE_KEY))  # for a relay
     for _ in range(DIALS_MAX):
         try:
-            link = await connect(address, CONNECT_TIMEOUT_S, is_direct=False, tls=tls, login=login)
+            link = await connect(address, CONNECT_TIMEOUT_S, tls=tls, login=login)
         except CONNECT_ERRORS as problem:
             raise CallFailed(Code.UNAVAILABLE, f"cannot connect: {problem}") from None
         link.keep_alive(KEEP_ALIVE_IDLE_S, KEEP_ALIVE_TIMEOUT_S)

@@ -89,7 +89,7 @@ async def _fetch_all_hot_keys(
         try:
             return await connections.to(node.address).call(HOT_KEYS, request, timeout_s)
         except CallFailed as error:
-            return error  # the node is down, or runs an older release
+            return error  # the node is down
 
     outcomes = await asyncio.gather(*map(fetch, cluster_map.nodes))
     responses = [each for each in outcomes if isinstance(each, pb.HotKeysResponse)]

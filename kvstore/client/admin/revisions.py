@@ -59,7 +59,7 @@ async def raise_revisions(
     """Raises the revision of every partition above `floor`. Safe to repeat.
 
     With `refuse_older_tokens`, writes with a fencing token below `floor` raise Fenced from now on.
-    Raises PermissionDenied, and InvalidArgument if the cluster is below feature level 2.
+    Raises PermissionDenied.
     """
 
     async def newest_map() -> ClusterMap:

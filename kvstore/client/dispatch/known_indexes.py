@@ -11,7 +11,7 @@ A read after every pause would add a round trip to each occasional write, and a 
 time would make exactly-once depend on clocks. So an idle client makes up to three small calls a
 minute, on connections that are open anyway. The interval begins at 4 s, and returns to that when a
 partition evicts quickly. With more nodes than replicas, a client's first write to a partition may
-still need the read. Nodes of release 0.7.0 or earlier send no indexes with the map.
+still need the read.
 """
 
 from __future__ import annotations

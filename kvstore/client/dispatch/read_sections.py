@@ -73,7 +73,7 @@ class ReceiptReads(ReadSection):
 
     def _results_for(self, records: list[bytes | None]) -> Sequence[Any]:
         if self.receipt is None:
-            raise CodecError("the response has no log position: its node runs an older release")
+            raise CodecError("the response has no log position")
         return [(record, self.receipt) for record in records]
 
 

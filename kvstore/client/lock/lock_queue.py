@@ -20,7 +20,7 @@ jump the queue. The transaction sets the waiter's entry to "given" and then dele
 waiter watches its entry, and so learns that it has the lock. After "given", the value lists the
 next entries that the old holder knows of, so that the new holder need not look them up.
 
-Clients of version 0.1.0 create no entries, and only poll the lock. To give them a turn, one
+The gRPC lock recipe creates no entries, and only polls the lock. To give it a turn, one
 release in four frees the lock instead of handing it over, and notifies the first waiter by
 appending "free" to its entry. Among the waiters, only the first takes a free lock. Any other
 waiter that finds the lock free hands it to the first.

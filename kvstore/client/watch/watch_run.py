@@ -1,7 +1,7 @@
 """Runs a watch: finds its starting position, then has the shared change stream fill its inbox.
 
 A node asks the leader before it tells a watcher that the data was rolled back. The client checks
-saved cursors itself, which also works with older nodes.
+saved cursors itself.
 
 A watched change counts for session reads only once the program receives it. Progress reports,
 changes read ahead and the updates of the client's cache do not raise the log index that session

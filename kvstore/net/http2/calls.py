@@ -296,9 +296,8 @@ class ClientConnection(Connection):
     """The client's end of an HTTP/2 connection, which starts gRPC calls. The future `opened`
     completes when the server's SETTINGS arrive."""
 
-    def __init__(self, authority: str, *, is_direct: bool = True, scheme: str = "http") -> None:
-        """With `is_direct`, the connection identifies itself as kvstore's own client."""
-        super().__init__(is_direct=is_direct)
+    def __init__(self, authority: str, *, scheme: str = "http") -> None:
+        super().__init__()
         self.opened: asyncio.Future[None] = self.loop.create_future()
         self._authority = authority
         self._scheme = scheme

@@ -90,7 +90,6 @@ async def connect(
     address: str,
     timeout_s: float,
     *,
-    is_direct: bool = True,
     tls: TlsCredentials | None = None,
     is_peer: bool = False,
     login: Login = NO_LOGIN,
@@ -105,10 +104,8 @@ async def connect(
     nodes of the caller's cluster (`Setting.IDENTITY`). If it is empty, the caller knows no cluster
     yet, and waits for a new lookup, however long that takes.
 
-    With `is_direct` the connection identifies itself as kvstore's own client. Leave that off for
-    server-streaming calls, which a node of release 0.1.0 cannot serve on such a connection. Without
-    `tls` the connection is not encrypted. `is_peer` marks a connection between nodes, whose TLS
-    handshake a busy node serves before those of clients.
+    Without `tls` the connection is not encrypted. `is_peer` marks a connection between nodes, whose
+    TLS handshake a busy node serves before those of clients.
 
     The address "host:port/id" means the node with that id, through a tunnel at "host:port". That
     relay gets `login`. `on_accepted` is called once TCP has connected.
@@ -116,9 +113,7 @@ async def connect(
     address, _, node_id = address.partition("/")
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
-    open_connection = partial(
-        _open, host, int(port), tls, on_accepted, is_direct=is_direct, is_peer=is_peer
-    )
+    open_connection = partial(_open, host, int(port), tls, on_accepted, is_peer=is_peer)
     if node_id:
         relay = partial(connect, address, timeout_s, tls=tls, identities=identities)
         return await open_connection(partial(_attach_tunnel, relay, node_id, login), timeout_s)
@@ -226,12 +221,11 @@ async def _open(
     attach: Attach,
     timeout_s: float,
     *,
-    is_direct: bool,
     is_peer: bool,
 ) -> ClientConnection:
     """Opens a connection over the transport that `attach` provides. If TLS is optional and the
     server does not speak it, connects again without."""
-    make = partial(ClientConnection, authority(host, port), is_direct=is_direct)
+    make = partial(ClientConnection, authority(host, port))
     if tls is not None:
         connection = make(scheme="https")
         encrypted = EncryptedTransport(

@@ -67,11 +67,10 @@ class Connection(asyncio.Protocol):
     The subclasses ClientConnection and ServerConnection add the calls.
     """
 
-    def __init__(self, *, streams_max: int | None = None, is_direct: bool = True) -> None:
+    def __init__(self, *, streams_max: int | None = None) -> None:
         """Creates one end of an HTTP/2 connection.
 
-        `streams_max` limits the peer's concurrent streams. If `is_direct` is false, this end
-        does not announce that it is kvstore, so the peer treats it like any other gRPC client.
+        `streams_max` limits the peer's concurrent streams.
         """
         self.loop: Final = asyncio.get_running_loop()
         self.transport: asyncio.Transport
@@ -86,7 +85,6 @@ class Connection(asyncio.Protocol):
         self._has_sent_settings = False
         self.outflow: Final = FlowControlledWriter(self.loop)
         self._streams_max = streams_max
-        self._is_direct = is_direct
         self._partial_frame = b""
         self.waiting_bytes = 0
         """The buffered bytes of incomplete messages, and of requests whose streams are open."""
@@ -131,9 +129,7 @@ class Connection(asyncio.Protocol):
         if self._has_sent_settings:
             return
         self._has_sent_settings = True
-        values = list(_SETTINGS)
-        if self._is_direct:
-            values.append((Setting.DIRECT, 1))
+        values = [*_SETTINGS, (Setting.DIRECT, 1)]
         if self._streams_max is not None:
             values.append((Setting.MAX_CONCURRENT_STREAMS, self._streams_max))
         self.outflow.write(self._preface() + frames.settings(values) + _INITIAL_WINDOW_UPDATE)

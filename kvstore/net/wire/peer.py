@@ -138,7 +138,6 @@ def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
         if common.add(group, message):
             continue
         if isinstance(message, TracedEntry):
-            # Kept in a separate field, because earlier releases refuse unknown message kinds.
             encoded.traced.add(
                 group_id=group, index=message.index, term=message.term, span=message.span
             )

@@ -54,7 +54,7 @@ class Identity:
     """The node's TLS and authentication requirements at its last start; empty if release 0.2.0
     wrote the file."""
     lineage: Lineage = ()
-    """The recoveries that the data have been through; recorded from feature level 3 on."""
+    """The recoveries that the data have been through; empty in old directories."""
     founders: int = 0
     """How many nodes founded the cluster, if this node is one of them; 0 until it is recorded."""
     is_log_pending: bool = False

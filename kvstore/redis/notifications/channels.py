@@ -1,8 +1,8 @@
 """The reserved names among the channels, and the messages that carry keyspace events.
 
 Events name keys, so they and their setting are stored inside their database, where the nodes
-check the same rights as for the keys (`KeyLayout.private_channel`). Release 0.4.0 stores both among
-the shared channels, under the same names. So does a cluster that requires no login.
+check the same rights as for the keys (`KeyLayout.private_channel`). A cluster that requires no
+login stores both among the shared channels, under the same names.
 """
 
 from __future__ import annotations
@@ -73,13 +73,6 @@ def names_no_database(channel: bytes) -> bool:
     No right guards such a channel, yet patterns such as `__keyevent@*__:*` match it.
     """
     return channel.startswith((b"__keyspace@", b"__keyevent@")) and not _NOTIFICATION.match(channel)
-
-
-def databases_notifying(start: bytes, *, is_whole: bool) -> list[int]:
-    """Returns the databases that notify on the channel `start`, or on one that begins so."""
-    if is_whole:
-        return [int(match[2])] if (match := _NOTIFICATION.match(start)) else []
-    return [n for head, n in _HEADS.items() if head.startswith(start) or start.startswith(head)]
 
 
 def event_of_message(channel: bytes, message: bytes) -> KeyspaceEvent | None:

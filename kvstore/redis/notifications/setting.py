@@ -1,17 +1,15 @@
 """The setting `notify-keyspace-events`, which is stored in the cluster for all gateways.
 
 Each database has its own setting. A database that has none follows the *shared* setting, which
-lies among the channels, and is the only one that release 0.4.0 knows. Each gateway polls the
-settings in the background, so no command waits for them. Each poll first asks what the user may
-read and write. Nodes before 0.13.0 do not say, so the gateway tries, and repeats a refused request
-only rarely, in a *probe*, because it appears in the audit log as the user's.
+lies among the channels. Each gateway polls the settings in the background, so no command waits for
+them. Each poll first asks what the user may read and write, because a refused request would appear
+in the audit log as the user's.
 """
 
 from __future__ import annotations
 
 import asyncio
 import shlex
-from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, Final
@@ -26,15 +24,11 @@ from kvstore.redis.notifications.channels import EVENTS, SETTING
 POLL_S: Final = 1.0
 SPREAD_S: Final = 1.5
 """How long a change takes to reach every gateway that is in contact with the cluster."""
-PROBE_S: Final = 300.0
-"""How long a grant may go unnoticed if no subscription or write asks for its database."""
-GRANT_S: Final = 5.0
-"""How long a grant may take to reach an open subscription."""
 _RIGHTS_S: Final = 30.0
 """How long the gateway relies on a right to publish events, or on a token being revoked."""
 _INHERITED: Final = b"+"
 """Ends a database's setting that has only confirmed the shared one, as programs do at their start.
-Gateways of release 0.4.0 may then still be publishing the database's events."""
+Gateways without a login may then still be publishing its events among the shared channels."""
 
 _ALL: Final = b"g$lshzxetd"
 """The classes of events that `A` stands for."""
@@ -61,8 +55,6 @@ class NotificationSetting:
     def __init__(self, store: UserStore, *, is_anonymous: bool) -> None:
         self.flags: dict[int, bytes] = {}
         """The setting of each database that the user may read."""
-        self.subscribed: Counter[int] = Counter()
-        """The number of channels and patterns that may match each database's notifications."""
         self.on_refreshed: Callable[[], object] = lambda: None
         self._store = store
         self.is_anonymous = is_anonymous
@@ -84,7 +76,6 @@ class NotificationSetting:
         store.note_writes = self._note_writes
         self._refused: set[bytes] = set()
         """The settings that the user may not read, and the event keys that it may not write."""
-        self._probe_at_s = self._clock() + PROBE_S
         self._pause_s = POLL_S
 
     def text(self, database: int) -> bytes:
@@ -136,51 +127,48 @@ class NotificationSetting:
             return None
         return await _refusal_of(client.put(key, flags + _INHERITED * (is_same and bool(flags))))
 
-    async def refresh(self, *, probes: bool = True) -> None:
-        """Reads the settings. Raises KVStoreError if the cluster does not answer.
-
-        Without `probes`, repeats refused requests only every PROBE_S.
-        """
+    async def refresh(self) -> None:
+        """Reads the settings. Raises KVStoreError if the cluster does not answer."""
         async with self._lock:  # an older read must not undo a newer one
             self._pause_s = POLL_S
             written, self._written = self._written - self._warned, set()
-            probes = probes or bool(written) or self._clock() >= self._probe_at_s
-            skipped = await self._forbidden_keys(probes=probes)
-            stored = await self._read(skipped)
+            stored = await self._read()
             owns = {n: stored[key] for n, key in enumerate(self._keys) if key in stored}
             shared = stored.get(self._shared_key)
             flags = {n: _decode(shared if own is None else own) for n, own in owns.items()}
             public = {n for n, own in owns.items() if own is None and self.is_anonymous}
             notified = [
-                self._published(each, flags.get(each, b""), skipped, is_public=each in public)
+                self._published(each, flags.get(each, b""), is_public=each in public)
                 for each in self._store.layout.databases
             ]
             self._store.notified = list(await asyncio.gather(*notified))
             self._stored, self.flags, self._store.public_databases = stored, flags, public
-            if probes:
-                self._probe_at_s = self._clock() + PROBE_S
             self._warn_if_silent(written)
             self.on_refreshed()
 
-    async def _forbidden_keys(self, *, probes: bool) -> set[bytes]:
-        """Updates the user's rights, and returns the settings and event keys to leave alone."""
-        store, layout = self._store, self._store.layout
+    async def _read(self) -> dict[bytes, bytes | None]:
+        """Returns the values of the settings that the user may read, with None for absent ones."""
         try:
-            rights = await gateway_hooks.own_rights(store.client)
+            await self._update_rights()
+            keys = [key for key in (self._shared_key, *self._keys) if key not in self._refused]
+            found = await self._store.client.get_many(keys)
         except Unauthenticated:
             self._pause_s = _RIGHTS_S
-            return {self._shared_key, *self._keys}
+            return {}
+        return {key: found.get(key) for key in keys}
+
+    async def _update_rights(self) -> None:
+        """Asks what the user may do. Keeps the last answer if no node responds."""
+        rights, layout = await gateway_hooks.own_rights(self._store.client), self._store.layout
         if not rights.is_known:
-            store.rights = rights if probes else store.rights
-            return set() if probes else self._refused.copy()
-        store.rights = rights
+            return
+        self._store.rights = rights
         events = [layout.private_channel(each, EVENTS) for each in layout.databases]
         self._refused = {key for key in (self._shared_key, *self._keys) if not rights.may_read(key)}
         self._refused.update(key for key in events if not rights.may_write(key))
-        return self._refused.copy()
 
     def _note_writes(self, keys: Iterable[bytes]) -> None:
-        """Has the next poll probe after a write without events: it may follow a grant."""
+        """Notes the databases that the user has written without events, for the warning."""
         if self._silent_prefixes:
             for key in keys:
                 if key.startswith(self._silent_prefixes):
@@ -204,80 +192,32 @@ class NotificationSetting:
     async def load(self) -> None:
         """Reads the setting, or keeps the last one if the channels' partition does not answer."""
         with suppress(KVStoreError):
-            await self.refresh(probes=False)
+            await self.refresh()
 
     async def poll_forever(self) -> None:
         """Refreshes the setting until it is cancelled."""
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._await_grants())
-            while True:
-                await asyncio.sleep(self._pause_s)
-                await self.load()
-
-    async def _await_grants(self) -> None:
         while True:
-            await asyncio.sleep(GRANT_S)
-            refused = self.subscribed.keys() - self.flags.keys()
-            if self._store.rights.is_known:
-                continue  # the polls notice grants
-            if any(await asyncio.gather(*map(self._may_read, refused))):
-                self._probe_at_s = self._clock()
+            await asyncio.sleep(self._pause_s)
+            await self.load()
 
-    async def _may_read(self, database: int) -> bool:
-        """Asks with a watch, whose refusal hides none of the user's commands in the audit log."""
-        with suppress(KVStoreError):
-            async with self._store.client.watch(self._keys[database]):
-                return True
-        return False
-
-    async def _read(self, skipped: set[bytes]) -> dict[bytes, bytes | None]:
-        """Returns the values of the settings that the user may read, with None for absent ones."""
-        client = self._store.client
-        keys = [key for key in (self._shared_key, *self._keys) if key not in skipped]
-        try:
-            found = await client.get_many(keys)
-            self._refused.difference_update(keys)
-            return {key: found.get(key) for key in keys}
-        except Unauthenticated:
-            self._pause_s = _RIGHTS_S
-            return {}
-        except PermissionDenied:
-            pass
-        stored: dict[bytes, bytes | None] = {}
-        results = await asyncio.gather(*map(client.get, keys), return_exceptions=True)
-        for key, result in zip(keys, results, strict=True):
-            if not isinstance(result, BaseException):
-                stored[key] = result
-                self._refused.discard(key)
-            elif isinstance(result, PermissionDenied):
-                self._refused.add(key)
-            else:
-                raise result
-        return stored
-
-    async def _published(
-        self, database: int, flags: bytes, skipped: set[bytes], *, is_public: bool
-    ) -> bytes:
-        """Returns the `flags` whose events the user may publish. Finds that out by deleting a key
-        that never exists.
+    async def _published(self, database: int, flags: bytes, *, is_public: bool) -> bytes:
+        """Returns the `flags` whose events the user may publish. Deletes a key that never exists,
+        to find out whether the events' keys are read-only.
         """
         layout = self._store.layout
         key = layout.channel(EVENTS) if is_public else layout.private_channel(database, EVENTS)
-        if key in skipped or not _selects(flags, _PUBLISHED):
+        if key in self._refused or not _selects(flags, _PUBLISHED):
             return b""
         if self._clock() < self._may_publish_until_s.get(key, 0.0):
             return flags
         try:
             await self._store.client.delete(key)
         except PermissionDenied:
-            self._refused.add(key)
             return b""
         except ReadOnly:
-            self._refused.discard(key)
             return b"" if is_public else flags.replace(b"m", b"")  # reads must go on working
         except KVStoreError:
-            return b"" if key in self._refused else flags
-        self._refused.discard(key)
+            return flags
         self._may_publish_until_s[key] = self._clock() + _RIGHTS_S
         return flags
 

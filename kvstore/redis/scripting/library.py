@@ -8,7 +8,7 @@ entries, so nobody can run a script that they have neither sent nor read.
 A script of EVAL has a TTL, which is renewed while the script is used, or *held* by an open
 connection. A renewal can fail, for example on read-only keys. A held script then lives on in the
 cache, provided that no flush has removed it. The *generation* proves that: the revision of a
-marker script without a TTL, which SCRIPT FLUSH deletes, also on gateways of earlier releases.
+marker script without a TTL, which SCRIPT FLUSH deletes.
 
 Reading a script inside its transaction would add a partition to every commit.
 """

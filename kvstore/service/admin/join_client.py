@@ -131,8 +131,6 @@ class JoinRequester:
         except CallFailed as error:
             if error.code is Code.FAILED_PRECONDITION:
                 raise ConfigurationError(f"{self._refusal_prefix}: {error.details}") from None
-            if error.code is Code.UNIMPLEMENTED:
-                return "runs an older release, which assigns no replica ids"
             return error.details
         except InvalidMap as problem:
             return str(problem)

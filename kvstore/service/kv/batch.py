@@ -355,8 +355,7 @@ def response_of(reply: BatchReply) -> pb.BatchResponse:
         response.details.extend([result.detail for result in results])
         response.leaders.extend([result.leader or 0 for result in results])
         for slot, result in enumerate(results):
-            # Clients before release 0.4.0 would retry after an unknown status, but not after
-            # DENIED.
+            # The protocol has no status for a read-only key, only DENIED with a flag.
             if result.status is SectionStatus.READ_ONLY:
                 response.statuses[slot] = pb.SECTION_STATUS_DENIED
                 response.read_only_sections.append(slot)

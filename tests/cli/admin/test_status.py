@@ -71,7 +71,7 @@ def test_a_terminal_gets_a_health_summary_and_a_line_for_each_node(status: Statu
         ("a a b b", 3, False),  # two machines allow nothing better
         ("a a b c", 1, False),
         ("a a b c d", 5, False),
-        ("- - a b c", 3, False),  # nodes of an older release do not name their machine
+        ("- - a b c", 3, False),  # some nodes do not know their machine
     ],
 )
 def test_a_machine_with_a_majority_of_a_partition_gets_a_note_that_passes_the_check(

@@ -284,10 +284,10 @@ async def test_a_lock_handed_over_while_the_machine_slept_is_renewed_first(
         await lock.release()
 
 
-async def test_a_lock_freed_by_a_client_of_release_0_1_0_goes_to_the_first_waiter(
+async def test_a_lock_freed_by_a_plain_grpc_caller_goes_to_the_first_waiter(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:
-    """Such a client acquires with a put if absent, and releases with a delete."""
+    """Such a caller acquires with a put if absent, and releases with a delete."""
     await kv.put(NAME, "old", ttl=10, if_absent=True)
     waiting = [await queued(cluster, client.lock(NAME, timeout_s=60)) for client in clients[:2]]
     await kv.delete(NAME, if_value="old")
@@ -297,7 +297,7 @@ async def test_a_lock_freed_by_a_client_of_release_0_1_0_goes_to_the_first_waite
     await asyncio.wait(waiting)
 
 
-async def test_one_handover_in_four_frees_the_lock_for_clients_of_release_0_1_0(
+async def test_one_handover_in_four_frees_the_lock_for_callers_that_only_poll(
     kv: AsyncClient,
 ) -> None:
     queue, freed = LockQueue(kv, b"", NAME.encode()), []

@@ -282,7 +282,7 @@ def test_messages_without_member_epochs_keep_their_encoding() -> None:
 def test_traced_entries_use_a_field_that_nodes_of_f8b6424_ignore() -> None:
     traced = TracedEntry(ME, PEER, Index(7), Term(3), bytes(range(24)))
     sent = encode_peer_batch(ME, PEER, HANDSHAKE, [(GroupId(1), traced), (GroupId(1), BEAT)])
-    assert not sent.messages, "older nodes refuse unknown message kinds"
+    assert not sent.messages, "it has a field of its own"
     received = peer_pb2.Round.FromString(sent.SerializeToString())
     assert decode_peer_batch(received) == [(GroupId(1), BEAT), (GroupId(1), traced)]
 
@@ -293,7 +293,7 @@ def test_probes_use_a_field_that_nodes_of_54ac6a3_ignore() -> None:
     probe.cpu, probe.has_backlog = CpuFigures(0.025, 0.0), True
     probe.paused_groups, probe.unfit_reason = (GroupId(3),), "its disk is slow"
     sent = encode_peer_batch(ME, PEER, HANDSHAKE, [(META_GROUP, probe)])
-    assert not sent.messages, "older nodes refuse unknown message kinds"
+    assert not sent.messages, "it has a field of its own"
     assert sent.ByteSize() > 2000
     assert sent.probes[0].figures == [3, 300, 0, 1]
     received = peer_pb2.Round.FromString(sent.SerializeToString())

@@ -24,8 +24,6 @@ RESOLVE_TIMEOUT_S = 10.0
 @pytest.fixture
 async def kv(cluster: LocalCluster) -> AsyncIterator[AsyncClient]:
     async with AsyncClient(cluster.endpoints, timeout_s=20) as client:
-        while not (await client.cluster_map()).level:
-            await asyncio.sleep(0.05)
         await client.put_many(dict.fromkeys(KEYS, "old"))
         yield client
 

@@ -31,8 +31,6 @@ pytestmark = pytest.mark.process
 @pytest.fixture
 async def kv(cluster: LocalCluster, request: pytest.FixtureRequest) -> AsyncIterator[AsyncClient]:
     async with AsyncClient(cluster.endpoints, timeout_s=30) as client:
-        while not (await client.cluster_map()).level:
-            await asyncio.sleep(0.05)
         yield client.prefixed(f"{request.node.name}/")
         await client.delete_range(prefix=f"{request.node.name}/")
 

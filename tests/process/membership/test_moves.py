@@ -91,7 +91,7 @@ class Cluster:
 async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     cluster = Cluster(tmp_path)
     await asyncio.gather(*map(cluster.start, NAMES))
-    await cluster.until(lambda: cluster.map is not None and cluster.map.level)
+    await cluster.until(lambda: cluster.map is not None and not cluster.map.unstarted_nodes)
     # Otherwise the planner would undo the moves of these tests.
     cluster.propose(PauseBalance(True))
     await cluster.until(lambda: cluster.map is not None and cluster.map.is_paused)

@@ -81,7 +81,7 @@ class MemoryClient:
                 raise DeadlineExceeded("others were faster")
 
     async def cluster_map(self) -> SimpleNamespace:
-        """Returns a map whose feature level supports transactions."""
+        """Returns a map of the newest feature level."""
         return SimpleNamespace(level=levels.LEVEL)
 
     async def get(self, key: bytes) -> bytes | None:

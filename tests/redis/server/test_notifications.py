@@ -11,6 +11,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore import HistoryGone, PermissionDenied
+from kvstore.client.rights import OwnRights
+from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.notifications import channels, setting
 from kvstore.redis.notifications.channels import GATEWAY_STATE
@@ -22,11 +24,11 @@ CONFIGURE = "CONFIG SET notify-keyspace-events"
 
 
 class RestrictedClient:
-    """A user's client of `kv`. Checks gets, puts, deletes and watches of one key."""
+    """A user's client of `kv`. Checks gets, puts and deletes."""
 
     def __init__(self, kv: MemoryClient, read: tuple[bytes, ...], write: tuple[bytes, ...]) -> None:
         self.kv, self.readable, self.writable = kv, read, write
-        self.refusals = self.refused_watches = 0
+        self.refusals, self.are_rights_known = 0, True
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.kv, name)
@@ -51,11 +53,9 @@ class RestrictedClient:
         self._check([key], self.writable)
         return await self.kv.delete(key)
 
-    def watch(self, key: bytes | None = None, **options: Any) -> Any:
-        if key is not None and not key.startswith(self.readable):
-            self.refused_watches += 1
-            raise PermissionDenied("not covered")
-        return self.kv.watch(key, **options)
+    async def _own_rights(self, _timeout_s: float | None = None) -> OwnRights:
+        reads, writes = map(KeyRangeSet.of_prefixes, (self.readable, self.writable))
+        return OwnRights(reads, writes, is_admin=False, is_known=self.are_rights_known)
 
 
 @asynccontextmanager
@@ -207,8 +207,8 @@ async def test_a_malformed_event_is_ignored(
     assert await listener.received() == [[b"pmessage", b"*", b"news", b"1"]]
 
 
-async def test_users_get_the_events_of_release_0_4_until_the_setting_changes(kv: Any) -> None:
-    def publish_as_the_release(key: bytes) -> None:
+async def test_users_get_the_shared_events_until_the_setting_changes(kv: Any) -> None:
+    def publish_without_login(key: bytes) -> None:
         event = channels.KeyspaceEvent(b"E$", 0, b"set", [key])
         kv.write(b"redis/{channels}/" + channels.EVENTS + key, event.encode())
 
@@ -218,11 +218,11 @@ async def test_users_get_the_events_of_release_0_4_until_the_setting_changes(kv:
         writer, listener = Peer(gateway), Peer(gateway)
         await listener.pipeline("AUTH kvstore_token", "PSUBSCRIBE __keyevent@*")
         await writer.pipeline("AUTH kvstore_token", "SET new 1")
-        publish_as_the_release(b"old")
+        publish_without_login(b"old")
         assert await writer(CONFIGURE, "E$") == "OK"
-        publish_as_the_release(b"confirmed")
+        publish_without_login(b"confirmed")
         assert await writer(CONFIGURE, "EA") == "OK"
-        publish_as_the_release(b"forged")
+        publish_without_login(b"forged")
         assert await events(listener) == [b"0 set new", b"0 set old", b"0 set confirmed"]
 
 
@@ -263,19 +263,19 @@ async def test_events_and_messages_arrive_in_the_order_of_their_commits(kv: Memo
         assert heard == [b"a", b"after a", b"b", b"after b"]
 
 
-async def test_refused_requests_are_repeated_rarely_but_grants_reach_subscribers(
+async def test_the_gateway_tries_nothing_forbidden_and_grants_reach_subscribers(
     peer: Peer, kv: MemoryClient
 ) -> None:
     await peer.pipeline(f"{CONFIGURE} E$", "SELECT 2")
     client = RestrictedClient(kv, read=(b"redis/1/", b"redis/{channels}/"), write=())
     async with logged_in(client) as listener:
         await listener("PSUBSCRIBE __keyevent@*")
-        refusals = client.refusals
-        await asyncio.sleep(setting.PROBE_S / 2)
-        assert client.refusals == refusals
+        for client.are_rights_known in (False, True):  # at first, no node says what they are
+            await asyncio.sleep(5 * setting.POLL_S)
+        assert client.refusals == 0
 
         client.readable += (b"redis/2/",)
-        await asyncio.sleep(setting.GRANT_S + 2 * setting.POLL_S)
+        await asyncio.sleep(2 * setting.POLL_S)
         await peer("SET a 1")
         assert await events(listener) == [b"2 set a"]
 
@@ -283,30 +283,6 @@ async def test_refused_requests_are_repeated_rarely_but_grants_reach_subscribers
         await listener("PSUBSCRIBE __keyspace@*")
         await peer.pipeline("SELECT 3", "SET b 1")
         assert await events(listener) == [b"3 set b"]
-
-
-@pytest.mark.parametrize(
-    ("name", "awaits_grant"),
-    [
-        ("PSUBSCRIBE *", True),
-        ("PSUBSCRIBE __keyspace@1*", True),
-        ("SUBSCRIBE __keyevent@10__:del", True),
-        ("PSUBSCRIBE __keyspace@1__:*", False),
-        ("SUBSCRIBE __keyevent@1__:del", False),
-        ("PSUBSCRIBE news*", False),
-    ],
-)
-async def test_only_a_subscription_to_a_refused_database_asks_for_grants(
-    kv: MemoryClient, name: str, awaits_grant: bool
-) -> None:
-    client = RestrictedClient(kv, read=(b"redis/1/", b"redis/{channels}/"), write=())
-    async with logged_in(client) as listener:
-        await listener(name)
-        await asyncio.sleep(2 * setting.GRANT_S)
-        await listener(name.replace("SUB", "UNSUB"))
-        refused = client.refused_watches
-        await asyncio.sleep(2 * setting.GRANT_S)
-    assert (refused > 0, client.refused_watches) == (awaits_grant, refused)
 
 
 @pytest.mark.parametrize("write", ["SET app:a 1", "INCR app:a"])

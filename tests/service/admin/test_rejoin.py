@@ -105,8 +105,8 @@ async def test_a_rejoin_returns_the_new_replica_id_and_the_addresses_of_all_node
 async def test_a_rejoin_is_retried_until_a_node_grants_it() -> None:
     unavailable = fails(Code.UNAVAILABLE, "no leader")
     silent = fails(Code.DEADLINE_EXCEEDED, "")
-    old = fails(Code.UNIMPLEMENTED, "an older node")
-    nodes = Nodes(a=[unavailable, silent, unavailable, lambda _request: GRANTED], b=[old])
+    other = fails(Code.UNIMPLEMENTED, "not a node")
+    nodes = Nodes(a=[unavailable, silent, unavailable, lambda _request: GRANTED], b=[other])
     assert (await rejoin(nodes, "a", "b", "nobody")).replica == 4
     assert len({request.new_life for _, request in nodes.requests}) == 1, (
         "every retry names the same incarnation"

@@ -154,7 +154,7 @@ class Site(Stage):
             status = await self.admin.kv.status()
         except KVStoreError as problem:
             return [problem]
-        if not (status.shape and status.level) or status.shape.moves:
+        if not status.shape or status.shape.moves:
             return [*problems(status), status.shape]
         return [
             *(each for each in problems(status) if "damaged data" not in each),

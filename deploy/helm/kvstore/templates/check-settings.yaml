@@ -1,6 +1,6 @@
 {{- /*
 With jobs.checkSettings, this hook tries the nodes' new image, settings and certificate before an
-upgrade. If the hook fails, no pod stops. Images before 0.14.0 lack --check, and only have to start.
+upgrade. If the hook fails, no pod stops.
 */ -}}
 {{- $change := include "kvstore.change" . | fromYaml -}}
 {{- if and .Values.jobs.checkSettings $change.pods (not (deepEqual $change.before $change.after)) -}}
@@ -23,14 +23,7 @@ spec:
       containers:
         - name: check
           {{- include "kvstore.container" . | nindent 10 }}
-          command:
-            - sh
-            - -euc
-            - |
-              kvstore serve --help >"${TMPDIR:-/tmp}/help"
-              if grep -qw -- --check "${TMPDIR:-/tmp}/help"; then exec kvstore "$@" --check; fi
-            - sh
-          {{- include "kvstore.nodeCommand" . | replace "$(POD_NAME)" (printf "%s-0" (include "kvstore.name" .)) | nindent 10 }}
+          {{- include "kvstore.nodeCommand" . | replace "- serve\n" "- serve\n  - --check\n" | replace "$(POD_NAME)" (printf "%s-0" (include "kvstore.name" .)) | nindent 10 }}
           resources: {{- include "kvstore.jobResources" . | nindent 12 }}
           volumeMounts: {{- include "kvstore.volumeMounts" . | nindent 12 }}
       volumes: {{- include "kvstore.volumes" (list . "node") | nindent 8 }}

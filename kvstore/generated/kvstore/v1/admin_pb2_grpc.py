@@ -148,8 +148,7 @@ class AdminServicer(object):
 
     def RaiseRevisions(self, request, context):
         """Makes the partitions that this node leads skip revisions, as a restore does. Send it to all
-        nodes, until every partition has appeared in a response. FAILED_PRECONDITION: the cluster is
-        below feature level 2.
+        nodes, until every partition has appeared in a response.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -157,8 +156,7 @@ class AdminServicer(object):
 
     def ReadOnly(self, request, context):
         """Sets, lifts or lists the read-only prefixes of the partitions that this node leads. Send it to
-        all nodes, first without `versions`, and then with those that they report. Needs feature
-        level 3.
+        all nodes, first without `versions`, and then with those that they report.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -200,7 +198,7 @@ class AdminServicer(object):
 
     def Configure(self, request, context):
         """Changes the number of replicas, or raises the limit on values. Any node accepts the call, and
-        retries are safe. Needs feature level 5. INVALID_ARGUMENT: the change is not possible.
+        retries are safe. INVALID_ARGUMENT: the change is not possible.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -224,8 +224,7 @@ class KVServicer(object):
 
     def Snapshot(self, request, context):
         """Performs one step of taking a snapshot of the whole cluster (docs/use/transactions.md). Used by
-        the client library. Most steps must be sent to the node that leads the partitions. Needs
-        feature level 2.
+        the client library. Most steps must be sent to the node that leads the partitions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -24,7 +24,7 @@ def join(context: FaultContext) -> Undo | None:
     cluster = context.cluster
     count = sum(node.state is not MachineState.LOST for node in cluster.machines.values())
     is_full = count >= max(_NODES_MAX, cluster.config.nodes + 1)
-    if cluster.map is None or not cluster.map.level or is_full:
+    if cluster.map is None or is_full:
         return None
     node = cluster.add_node()
     node.start()
@@ -125,7 +125,7 @@ def _maybe_schedule_crash(context: FaultContext, node: SimulatedNode) -> None:
 
 def _random_member(context: FaultContext, *states: MachineState) -> SimulatedNode | None:
     cluster = context.cluster
-    if cluster.map is None or not cluster.map.level:
+    if cluster.map is None:
         return None
     members = [
         node
