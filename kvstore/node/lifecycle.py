@@ -21,14 +21,13 @@ from kvstore.node.joining.auto_join import resolve_auto_join
 from kvstore.node.joining.cluster_checks import check_listed_cluster
 from kvstore.node.local_member import ReplicaReplaced
 from kvstore.node.node import Node, OtherFounders
-from kvstore.node.outdated.guard import how_to_recover
 from kvstore.node.own_address import with_advertised_address
 from kvstore.node.recovery.service import NodeFrozen
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.storage.engine.engine import EngineStopped
 from kvstore.system.file_errors import FileErrorKind, classify_error
 
-PLANNED_RESTARTS: Final = (StricterPeer, NodeFrozen, OtherFounders)
+PLANNED_RESTARTS: Final = (StricterPeer, NodeFrozen, OtherFounders, CommittedEntriesDiffer)
 RESTARTS_IN_PROCESS: Final = (CorruptionError, EngineStopped, *PLANNED_RESTARTS)
 """The failures after which the node starts again at once, without exiting."""
 _WRONG_PATHS: Final = (PermissionError, NotADirectoryError, IsADirectoryError)
@@ -72,10 +71,4 @@ def exit_error(problem: BaseException, settings: NodeSettings) -> KVStoreError |
             return Unavailable(f"{problem}. With --auto-join, the next start does that")
         case ConfigurationError() | IncarnationEnded():
             return ConfigurationError(str(problem))
-        case CommittedEntriesDiffer():
-            return ConfigurationError(
-                f"the data in {folder} have committed writes that the other nodes lack ({problem}),"
-                " as happens when those nodes were rolled back to older volumes. Keep this"
-                f" directory, {how_to_recover(settings.node_id)}"
-            )
     return None

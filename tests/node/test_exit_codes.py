@@ -8,7 +8,7 @@ import os
 import pytest
 
 from kvstore.cli.exits import exit_code_of
-from kvstore.cluster.errors import CommittedEntriesDiffer, InvariantViolation
+from kvstore.cluster.errors import InvariantViolation
 from kvstore.errors import CannotStartYet, ConfigurationError, IncarnationEnded, ResourceExhausted
 from kvstore.node.lifecycle import exit_error
 from kvstore.node.local_member import ReplicaReplaced
@@ -25,7 +25,6 @@ def os_error(number):
     [
         (ConfigurationError("a wrong flag"), 2, 2),
         (IncarnationEnded("lost data"), 2, 2),
-        (CommittedEntriesDiffer("a rollback"), 2, 2),
         (os_error(errno.EACCES), 2, 2),
         (opening_error("/data/engine", os_error(errno.EACCES)), 2, 2),
         (ReplicaReplaced("outdated data"), 2, 3),

@@ -7,7 +7,7 @@ DAMAGED     JSON: why the data must not be used                  (damage_mark.py
 RECOVERY    JSON: the node is frozen for a recovery              (recovery_mark.py)
 log/        the commit log
 engine/     the engine's files
-set-aside/  log/ and engine/ of the previous incarnation; whole directories that a recovery removed
+set-aside/  log/ and engine/ of the previous incarnation; data that a recovery removed or replaced
 ```
 
 A node begins a new *incarnation*, with a new random id, whenever it starts without data.

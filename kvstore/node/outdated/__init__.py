@@ -2,5 +2,5 @@
 
 `recorder.py` announces the progress of the commit log, and saves the watermarks. `guard.py` takes a
 node out of its groups once it is known to be outdated, and decides what becomes of the node.
-`files.py` has the two files that they keep.
+`written.py` notes when clients have last changed each partition. `files.py` has their files.
 """

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
+from functools import partial
 from importlib.metadata import version
 from typing import Any, Final
 
@@ -38,6 +39,8 @@ from kvstore.node.local_member import (
     incarnation_ended_error,
     stored_map,
 )
+from kvstore.node.outdated.files import read_watermarks, write_watermarks
+from kvstore.node.outdated.written import WrittenRuns
 from kvstore.node.policies import raft_config
 from kvstore.node.recovery.copies import CopyReader
 from kvstore.node.recovery.logged_meta import LoggedMetaState
@@ -119,7 +122,12 @@ class _FrozenNode:
         storage.open(raft_config(settings), must_exist=True)
         local_member = find_local_member(settings, storage.directory, stored_map(storage))
         meta = MetaStateMachine(storage.engine)
-        replicas = _apply_logs(storage, local_member, meta)
+        files, log_folder = dependencies.files, storage.directory.log_folder
+        saved = read_watermarks(files, log_folder)
+        written = WrittenRuns(saved, storage.replica_factory.replayed)
+        replicas = _apply_logs(storage, local_member, meta, written)
+        # After the flush, a restart would not apply these writes again.
+        write_watermarks(files, log_folder, replace(saved, logs=written.by_group))
         storage.engine.flush()
         planned = asyncio.Event()
 
@@ -269,7 +277,7 @@ class _FrozenService:
 
 
 def _apply_logs(
-    storage: NodeStorage, local_member: LocalMember, meta: MetaStateMachine
+    storage: NodeStorage, local_member: LocalMember, meta: MetaStateMachine, written: WrittenRuns
 ) -> dict[GroupId, Replica]:
     """Opens all replicas, applies their whole logs, and returns the replicas.
 
@@ -277,6 +285,7 @@ def _apply_logs(
     acknowledged to a client.
     """
     factory, engine = storage.replica_factory, storage.engine
+    apply = written.watching(partial(apply_batch, engine))
     voters = local_member.initial_voters(local_member.founders)
     replicas = {META_GROUP: factory.create(META_GROUP, member_of(local_member.me, 0), voters)}
     for entries in entries_after(replicas[META_GROUP].log, meta.applied_index):
@@ -293,5 +302,5 @@ def _apply_logs(
         replicas[group] = replica
         for entries in entries_after(replica.log, replica.core.applied):
             if replica.state is not None:
-                apply_batch(engine, [(replica.state, entries)])
+                apply([(replica.state, entries)])
     return replicas

@@ -142,9 +142,11 @@ def may_stop(node: SimulatedNode, problem: BaseException) -> bool:
 
 
 def check_not_refused(machine: SimulatedNode, node: Node) -> None:
-    """Raises Violation if `node` counts as outdated, although its `machine` has lost no data."""
+    """Raises Violation if `node` has left its groups, although no machine has lost data."""
     if node.is_outdated and not (machine.was_rolled_back or machine.has_bit_rot):
         raise Violation("current data are accepted", f"{machine.name} is refused as outdated")
+    if node.is_left_behind and not machine.may_be_left_behind:
+        raise Violation("current data are accepted", f"{machine.name} is left behind")
 
 
 def check_takes_no_part(copy: SimulatedNode, messages: Sequence[GroupMessage]) -> None:

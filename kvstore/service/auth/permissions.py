@@ -64,6 +64,7 @@ REQUIRED_CALLERS: Final[Mapping[str, RequiredCaller]] = {
     "/kvstore.v1.Recovery/ReadCopy": RequiredCaller.READ_ALL,
     "/kvstore.v1.Recovery/Survey": RequiredCaller.ADMIN,
     "/kvstore.v1.Recovery/Freeze": RequiredCaller.ADMIN,
+    "/kvstore.v1.Recovery/SetAside": RequiredCaller.ADMIN,
     "/kvstore.v1.Recovery/Thaw": RequiredCaller.ADMIN,
     "/kvstore.v1.Admin/Join": RequiredCaller.NODE,
     "/kvstore.v1.Admin/Rejoin": RequiredCaller.NODE,

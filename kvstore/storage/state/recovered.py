@@ -36,8 +36,8 @@ def fast_forward_partition(
     Client sessions are kept, because they record exactly the writes that survived. `state`
     must not be used afterwards.
 
-    With `starts_history`, a new history begins at `index`, as if a client had asked for it. A
-    repair reads there which keys were deleted since the recovery.
+    With `starts_history`, a new history begins at `index`, as if a client had asked for it. Only
+    the `kvstore recover` of older releases asks for that.
     """
     batch = state.engine.new_batch()
     batch.delete_range(state.history.prefix, state.history.end)

@@ -29,6 +29,7 @@ class Service:
     """Runs a node as systemd does. An exit with code 70 fails the test."""
 
     def __init__(self, cluster, machine):
+        self.cluster = cluster
         self._machine = machine
         self._environment = cluster._environment_of(machine)
         self.advice = ""

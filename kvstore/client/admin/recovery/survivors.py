@@ -69,7 +69,11 @@ class Survey:
 
     def report_of(self, replica: ReplicaId) -> pb.SurveyResponse:
         """Returns the report of the survivor with the id `replica`."""
-        return next(each for each in self.reports.values() if each.replica_id == replica)
+        return self.reports[self.address_of(replica)]
+
+    def address_of(self, replica: ReplicaId) -> str:
+        """Returns the address at which the survivor with the id `replica` has responded."""
+        return next(at for at, each in self.reports.items() if each.replica_id == replica)
 
     def copies_of(self, partition: PartitionId) -> list[SurvivingCopy]:
         """Returns the copies of `partition` that are not empty, starting with the newest."""

@@ -51,6 +51,11 @@ class RecoveryStub(object):
                 request_serializer=kvstore_dot_v1_dot_recovery__pb2.FreezeRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_recovery__pb2.FreezeResponse.FromString,
                 _registered_method=True)
+        self.SetAside = channel.unary_unary(
+                '/kvstore.v1.Recovery/SetAside',
+                request_serializer=kvstore_dot_v1_dot_recovery__pb2.SetAsideRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_recovery__pb2.SetAsideResponse.FromString,
+                _registered_method=True)
         self.Thaw = channel.unary_unary(
                 '/kvstore.v1.Recovery/Thaw',
                 request_serializer=kvstore_dot_v1_dot_recovery__pb2.ThawRequest.SerializeToString,
@@ -86,6 +91,14 @@ class RecoveryServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetAside(self, request, context):
+        """Has a frozen node save its copies of some partitions, as a backup in its data directory.
+        FAILED_PRECONDITION: this attempt is not the one that froze the node.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Thaw(self, request, context):
         """Gives a frozen node the recovered cluster map, with which the node then resumes.
         FAILED_PRECONDITION: this attempt is not the one that froze the node.
@@ -111,6 +124,11 @@ def add_RecoveryServicer_to_server(servicer, server):
                     servicer.Freeze,
                     request_deserializer=kvstore_dot_v1_dot_recovery__pb2.FreezeRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_recovery__pb2.FreezeResponse.SerializeToString,
+            ),
+            'SetAside': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetAside,
+                    request_deserializer=kvstore_dot_v1_dot_recovery__pb2.SetAsideRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_recovery__pb2.SetAsideResponse.SerializeToString,
             ),
             'Thaw': grpc.unary_unary_rpc_method_handler(
                     servicer.Thaw,
@@ -201,6 +219,33 @@ class Recovery(object):
             '/kvstore.v1.Recovery/Freeze',
             kvstore_dot_v1_dot_recovery__pb2.FreezeRequest.SerializeToString,
             kvstore_dot_v1_dot_recovery__pb2.FreezeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetAside(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Recovery/SetAside',
+            kvstore_dot_v1_dot_recovery__pb2.SetAsideRequest.SerializeToString,
+            kvstore_dot_v1_dot_recovery__pb2.SetAsideResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,0 +1,176 @@
+"""Which copy a recovery keeps if two older volumes have gone on without the newest one."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+
+import pytest
+
+from kvstore import OutcomeUnknown
+from kvstore.client.admin.access import UserManager
+from kvstore.node.datadir.checksummed_file import decode_with_checksum, encode_with_checksum
+from kvstore.node.outdated.files import WATERMARKS_NAME
+from tests.simulation.careless.site import a_site
+from tests.simulation.outdated.volumes import (
+    SAVED_S,
+    get,
+    is_left_behind,
+    keys_set_aside,
+    put,
+    recover_from_rollback,
+    roll_back,
+    snapshot,
+    start_with_old_value,
+)
+
+WATERMARKS = f"/data/log/{WATERMARKS_NAME}"
+
+
+@contextmanager
+def older_volumes_serve(before=None, between=None, partitions=1):
+    """Yields a site on which n2 and n3 serve without the value "new", and n1 is down.
+
+    `before` runs before the snapshots of their volumes, and `between` after them.
+    """
+    with a_site(partitions=partitions) as site:
+        start_with_old_value(site)
+        newest, *older = site.machines
+        if before:
+            site.admin.run(before(site.admin.kv))
+            site.wait(SAVED_S)
+        volumes = [snapshot(each) for each in older]
+        if between:
+            site.admin.run(between(site.admin.kv))
+        put(site, "new")
+        site.stop(newest)
+        for machine, volume in zip(older, volumes, strict=True):
+            roll_back(machine, volume)
+        site.start(*older)
+        site.admin = site.program(timeout_s=30)
+        site.wait(SAVED_S)
+        assert get(site) == "old"
+        yield site
+
+
+def recover_with_newest(site):
+    newest = site.machines[0]
+    newest.start()
+    site.until(lambda: is_left_behind(newest))
+    return recover_from_rollback(site)
+
+
+def remove_notes_of_writes(machine):
+    """Leaves the file as release 0.15.0 writes it."""
+    fields = decode_with_checksum(machine.files.contents(WATERMARKS))
+    old = {name: fields[name] for name in ("runs", "served_run", "peers")}
+    machine.files.replace(WATERMARKS, encode_with_checksum(old))
+
+
+async def write_in_a_transaction(kv):
+    async def write(txn):
+        for number in range(8):
+            txn.put(f"after-{number}", "")
+
+    await kv.run(write)
+
+
+def test_a_copy_that_was_only_read_gives_way_to_the_newest():
+    with older_volumes_serve() as site:
+        plan = recover_with_newest(site)
+        assert (get(site), plan.set_aside) == ("new", ())
+
+
+def test_a_transaction_keeps_the_older_copies_of_all_its_partitions():
+    with older_volumes_serve(partitions=2) as site:
+        site.admin.run(write_in_a_transaction(site.admin.kv))
+        plan = recover_with_newest(site)
+        program = site.program(timeout_s=30)
+        assert program.run(program.kv.count(prefix="after-")) == 8
+        assert keys_set_aside(site, plan) == {"key"}
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["frozen first", "restarted first"])
+def test_a_write_counts_although_a_power_cut_came_before_it_was_noted(restarts):
+    with older_volumes_serve() as site:
+        older = site.machines[1:]
+        saved = [each.files.contents(WATERMARKS) for each in older]
+        site.admin.run(site.admin.kv.put("key", "after"))
+        for machine, content in zip(older, saved, strict=True):
+            machine.crash()
+            machine.files.replace(WATERMARKS, content)
+        if restarts:
+            site.start(*older)
+            site.wait(SAVED_S)
+        site.start()
+        recover_from_rollback(site)
+        assert get(site) == "after"
+
+
+def test_a_write_counts_although_an_older_release_has_taken_it():
+    with older_volumes_serve() as site:
+        put(site, "after")
+        for machine in site.machines[1:]:
+            site.stop(machine)
+            remove_notes_of_writes(machine)
+        site.start(*site.machines[1:])
+        recover_with_newest(site)
+        assert get(site) == "after"
+
+
+def test_a_node_without_watermarks_waits_once_a_leader_contradicts_its_log():
+    with older_volumes_serve() as site:
+        put(site, "after")
+        site.machines[0].files.remove(WATERMARKS)
+        plan = recover_with_newest(site)
+        assert get(site) == "after"
+        assert keys_set_aside(site, plan) == {"key"}
+
+
+def test_no_copy_is_replaced_until_it_is_saved(monkeypatch):
+    monkeypatch.setattr("kvstore.client.admin.recovery.steps.STEP_S_MAX", 5.0)
+    with older_volumes_serve() as site:
+        put(site, "after")
+        files = site.machines[0].files
+        make_folder = files.make_folder
+
+        def refuse(path):
+            if path.endswith("set-aside"):
+                raise OSError("no space")
+            make_folder(path)
+
+        monkeypatch.setattr(files, "make_folder", refuse)
+        with pytest.raises(OutcomeUnknown, match=r"n1 \(.*no space\) did not set copies aside"):
+            recover_with_newest(site)
+        monkeypatch.undo()
+        plan = recover_from_rollback(site)
+        site.machines[0].crash()
+        assert get(site) == "after"
+        assert keys_set_aside(site, plan) == {"key"}
+
+
+@pytest.mark.parametrize("is_removed_since", [False, True], ids=["before", "since the rollback"])
+def test_a_removed_user_stays_removed(is_removed_since):
+    def remove(kv):
+        return UserManager(kv).remove("eve")
+
+    def add(kv):
+        return UserManager(kv).add("eve")
+
+    with older_volumes_serve(add, None if is_removed_since else remove) as site:
+        if is_removed_since:
+            site.admin.run(remove(site.admin.kv))
+        recover_with_newest(site)
+        program = site.program(timeout_s=30)
+        assert not program.run(UserManager(program.kv).export()).users
+
+
+@pytest.mark.parametrize("is_raised_since", [False, True], ids=["before", "since the rollback"])
+def test_a_limit_that_only_some_volumes_have_raised_stays_raised(is_raised_since):
+    def raise_limit(kv):
+        return kv.configure(value_bytes_max=2 << 20)
+
+    with older_volumes_serve(between=None if is_raised_since else raise_limit) as site:
+        if is_raised_since:
+            site.admin.run(raise_limit(site.admin.kv))
+        plan = recover_with_newest(site)
+        assert (get(site), plan.map.settings.value_bytes_max) == ("new", 2 << 20)
