@@ -20,6 +20,7 @@ TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Any, Final
 
+    from kvstore.client.admin.callers import Caller
     from kvstore.client.admin.hot_keys import HotKey, HotSpot
     from kvstore.client.admin.leaders import LeaderPlacement
     from kvstore.client.admin.node_metrics import NodeMetrics
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from kvstore.client.lock.registration import Registration
     from kvstore.client.metrics import ClientMetrics
     from kvstore.client.scan.scan import AsyncScan
+    from kvstore.client.scan.sizes import PrefixSize, Sizes
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
     from kvstore.client.sync.coordination import SyncCampaign, SyncRegistration, SyncTerm
     from kvstore.client.sync.live import SyncLive
@@ -108,6 +110,7 @@ __all__ = [
     "AsyncTransaction",
     "AsyncWatch",
     "BatchFailed",
+    "Caller",
     "Campaign",
     "Change",
     "ChangeKind",
@@ -150,6 +153,7 @@ __all__ = [
     "Outcome",
     "OutcomeUnknown",
     "PermissionDenied",
+    "PrefixSize",
     "Put",
     "PutResult",
     "ReadOnly",
@@ -162,6 +166,7 @@ __all__ = [
     "ScrubVerdict",
     "Seen",
     "SessionExpired",
+    "Sizes",
     "SnapshotExpired",
     "Stale",
     "SyncCampaign",
@@ -190,6 +195,7 @@ __all__ = [
 _EXPORTS_BY_MODULE: Final = {
     "kvstore.client.async_client": "AsyncClient",
     "kvstore.client.watch.change": "Change ChangeKind",
+    "kvstore.client.admin.callers": "Caller",
     "kvstore.client.admin.hot_keys": "HotKey HotSpot",
     "kvstore.client.admin.leaders": "LeaderPlacement",
     "kvstore.client.consistency": "Answer Consistency Receipt Seen Stale",
@@ -201,6 +207,7 @@ _EXPORTS_BY_MODULE: Final = {
     "kvstore.client.cache.near_cache": "NearCacheStatus",
     "kvstore.client.admin.node_metrics": "NodeMetrics",
     "kvstore.client.scan.scan": "AsyncScan",
+    "kvstore.client.scan.sizes": "PrefixSize Sizes",
     "kvstore.client.admin.scrub": "Finding GroupScrub ReplicaScrub ScrubVerdict",
     "kvstore.client.admin.status": "ClusterStatus GroupStatus Location NodeStatus",
     "kvstore.client.snapshot.snapshot": "AsyncSnapshot",

@@ -11,12 +11,15 @@ from typing import TYPE_CHECKING
 from kvstore.client.base import ClientBase
 from kvstore.client.values import V
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of
+from kvstore.cluster.levels import FEATURES_0_16
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings
+from kvstore.codec.limits import check_level
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import as_bytes
 
 if TYPE_CHECKING:
     from kvstore.client.admin.backup import BackupEvent
+    from kvstore.client.admin.callers import Caller
     from kvstore.client.admin.hot_keys import HotBy, HotKey
     from kvstore.client.admin.leaders import LeaderPlacement
     from kvstore.client.admin.node_metrics import NodeMetrics
@@ -56,18 +59,37 @@ class AsyncAdmin(ClientBase[V]):
     ) -> tuple[HotKey, ...]:
         """Returns the most heavily used keys, hottest first.
 
-        `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
-        over the last minute or two. Reads served by a near cache do not count.
+        `by` is "reads", "writes" or "bytes", or "scans" for the prefixes that scans read most.
+        `limit` is at most 64. The rates are estimates over the last minute or two. Reads served by
+        a near cache do not count.
         """
         self._usage.whole_cluster("hot_keys")
         from kvstore.client.admin.hot_keys import fetch_hot_keys  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
+        if by == "scans":
+            check_level(dispatcher.cluster.level, FEATURES_0_16, "ranking by scans")
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
         cluster_map = dispatcher.cluster.map
         return await fetch_hot_keys(
             dispatcher.cluster.connections, cluster_map, by, limit, remaining_s
         )
+
+    async def callers(
+        self, *, limit: int = 10, timeout_s: float | None = None
+    ) -> tuple[Caller, ...]:
+        """Returns the programs that have caused the most load in the last minute, busiest first.
+
+        `limit` is at most 64. A user who is no admin gets only the callers of that user.
+        """
+        self._usage.whole_cluster("callers")
+        from kvstore.client.admin.callers import fetch_callers  # noqa: PLC0415 - loaded when it is called
+
+        dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
+        cluster = dispatcher.cluster
+        check_level(cluster.level, FEATURES_0_16, "listing callers")
+        remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
+        return await fetch_callers(cluster.connections, cluster.map, limit, remaining_s)
 
     async def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
         """Returns each node's metrics (docs/reference/metrics.md). Unreachable nodes are marked."""

@@ -20,7 +20,6 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.http2.connecting import any_succeeds
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
-from kvstore.security.login import NO_LOGIN
 
 GET_RIGHTS: Final = Method(pb.GetRightsRequest, pb.GetRightsResponse)
 _TIMEOUT_S: Final = 2.0
@@ -70,7 +69,7 @@ async def fetch_rights(core: ClientCore, timeout_s: float | None = None) -> OwnR
     They are unknown if no node responds. A client without a token and without TLS does not ask,
     because it may do either everything or nothing.
     """
-    if core.login is NO_LOGIN and core.tls is None:
+    if not core.has_token and core.tls is None:
         return OwnRights()
     dispatcher, deadline_s = await core.begin(timeout_s)
     addresses = [node.address for node in dispatcher.cluster.map.nodes]

@@ -46,13 +46,6 @@ def are_within(ranges: Iterable[KeyRange], covering: Sequence[KeyRange]) -> bool
     return True
 
 
-def common_prefix_length(one: bytes, other: bytes) -> int:
-    """Returns the number of leading bytes that two keys have in common."""
-    size = min(len(one), len(other))
-    difference = int.from_bytes(one[:size]) ^ int.from_bytes(other[:size])
-    return size - (difference.bit_length() + 7) // 8
-
-
 class KeyRangeSet:
     """A set of keys, defined by ranges. One binary search checks a key or a whole range."""
 
@@ -68,6 +61,17 @@ class KeyRangeSet:
     def of_prefixes(prefixes: Iterable[bytes]) -> KeyRangeSet:
         """Returns the keys that have one of `prefixes`. The empty prefix covers all keys."""
         return KeyRangeSet([(prefix, prefix_end(prefix)) for prefix in prefixes])
+
+    def within(self, bounds: KeyRange) -> list[KeyRange]:
+        """Returns the parts of `bounds` that belong to the set, in order."""
+        parts = [
+            (
+                max(start, bounds[0]),
+                min((e for e in (end, bounds[1]) if e is not None), default=None),
+            )
+            for start, end in self._ranges
+        ]
+        return [(start, end) for start, end in parts if end is None or start < end]
 
     @property
     def is_empty(self) -> bool:

@@ -68,13 +68,17 @@ def encode_merged_page(merged: MergedPage) -> bytes:
 
 def decode_merged_page(data: bytes) -> MergedPage:
     """Decodes the result of a merged scan. Raises CodecError if `data` is malformed."""
-    count = partitions_in(data)
-    end = _COUNT.size + 24 * count
+    count, end = partitions_in(data), merged_page_at(data)
     if not 0 < count <= MERGED_PARTITIONS_MAX or len(data) < end:
         raise CodecError(f"{len(data)} bytes are not a merged page of {count} partitions")
     numbers = u64s(3 * count).unpack_from(data, _COUNT.size)
     page = decode_page(data[end:])
     return MergedPage(page, numbers[:count], numbers[count : 2 * count], numbers[2 * count :])
+
+
+def merged_page_at(result: bytes) -> int:
+    """Returns the offset of the page in the encoded `result`."""
+    return _COUNT.size + 24 * partitions_in(result)
 
 
 def partitions_in(result: bytes) -> int:

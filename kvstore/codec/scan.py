@@ -3,10 +3,11 @@
 ```
 request    u8 format = 1 | u8 flags (1: keys only) | u32 limit (0: none) | u32 bytes max
            list [start, end]
-           u8 format = 2 | u8 flags (1: keys only, 2: reverse, 4: count) | u32 limit | u32 bytes max
-           u8 view action | u64 view | list [start, end]
+           u8 format = 2 | u8 flags (1: keys only, 2: reverse, 4: count, 8: sizes) | u32 limit
+           u32 bytes max | u8 view action | u64 view | list [start, end]
 page       u8 format = 1 | u8 more | list of keys | list of records (empty when keys only)
            u8 format = 2 | u8 more | u64 revision | u64 count | list of keys | list of records
+size       u32 length of the value | u8 has a TTL; replaces each record in a scan of sizes
 ```
 
 A `view` is a snapshot that the node keeps open for the scan. An absent `end` means no upper bound.
@@ -23,7 +24,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum, unique
 from math import ceil, sqrt
-from struct import Struct
+from struct import Struct, unpack
 from typing import Final
 
 from kvstore.codec.byteslist import (
@@ -33,6 +34,7 @@ from kvstore.codec.byteslist import (
     encode_list,
     encode_optional_list,
 )
+from kvstore.codec.record import HEADER_BYTES, record_expiry_ms
 
 SCAN_FORMAT: Final = 1
 WIDE_SCAN_FORMAT: Final = 2
@@ -40,6 +42,8 @@ _WIDE: Final = bytes((WIDE_SCAN_FORMAT,))
 _KEYS_ONLY: Final = 1
 _REVERSE: Final = 2
 _COUNT: Final = 4
+_SIZES: Final = 8
+_SIZE: Final = Struct("<I?")
 _REQUEST: Final = Struct("<BBII")
 _WIDE_REQUEST: Final = Struct("<BBIIBQ")
 _PAGE: Final = Struct("<BB")
@@ -87,6 +91,8 @@ class Scan:
     view_action: ViewAction = ViewAction.NONE
     view: int = 0
     """The view's id, which the caller picks randomly and uses in all partitions of one scan."""
+    sizes: bool = False
+    """Whether to return the size of each record in its place."""
 
     def __init__(
         self,
@@ -99,6 +105,7 @@ class Scan:
         count: bool = False,
         view_action: ViewAction = ViewAction.NONE,
         view: int = 0,
+        sizes: bool = False,
     ) -> None:
         self.start = start
         self.end = end
@@ -109,6 +116,7 @@ class Scan:
         self.count = count
         self.view_action = view_action
         self.view = view
+        self.sizes = sizes
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -146,6 +154,7 @@ def encode_scan(scan: Scan) -> bytes:
         (_KEYS_ONLY if scan.keys_only else 0)
         | (_REVERSE if scan.reverse else 0)
         | (_COUNT if scan.count else 0)
+        | (_SIZES if scan.sizes else 0)
     )
     if flags & ~_KEYS_ONLY or scan.view_action or scan.view:
         action, view = scan.view_action, scan.view
@@ -167,7 +176,7 @@ def decode_scan(data: bytes) -> Scan:
     _format, flags, limit, bytes_max, *of_view = header.unpack_from(data)
     action, view = of_view or (0, 0)
     bounds, position = decode_optional_list(data, header.size, 2)
-    known = _KEYS_ONLY | _REVERSE | _COUNT if is_wide else _KEYS_ONLY
+    known = _KEYS_ONLY | _REVERSE | _COUNT | _SIZES if is_wide else _KEYS_ONLY
     if len(bounds) != 2 or bounds[0] is None or position != len(data) or flags & ~known:
         raise CodecError("a scan has a start, an end and known flags")
     if action >= len(_VIEW_ACTIONS) or (is_wide and not (flags & ~_KEYS_ONLY or action or view)):
@@ -184,6 +193,7 @@ def decode_scan(data: bytes) -> Scan:
         bool(flags & _COUNT),
         _VIEW_ACTIONS[action],
         view,
+        bool(flags & _SIZES),
     )
 
 
@@ -215,6 +225,40 @@ def decode_page(data: bytes) -> Page:
     if position != len(data) or (records and len(records) != len(keys)):
         raise CodecError("a page's lists differ in length or are followed by more bytes")
     return Page(keys, records, bool(data[1]), revision, count)
+
+
+def encode_sizes(records: Sequence[bytes]) -> list[bytes]:
+    """Returns what stands for the stored `records` in a scan of sizes."""
+    return [_SIZE.pack(len(each) - HEADER_BYTES, record_expiry_ms(each)) for each in records]
+
+
+def decode_sizes(sizes: Sequence[bytes]) -> tuple[Sequence[int], bytes]:
+    """Returns the lengths of the values in a page of sizes, and for each 1 if it has a TTL or 0."""
+    joined = b"".join(sizes)
+    return unpack("<" + "Ix" * len(sizes), joined), joined[_SIZE.size - 1 :: _SIZE.size]
+
+
+def keys_read(data: bytes, at: int) -> int:
+    """Returns how many keys the encoded page at the offset `at` lists, or has counted."""
+    if data[at] == SCAN_FORMAT:
+        return int.from_bytes(data[at + _PAGE.size : at + _PAGE.size + 4], "little")
+    listed = data[at + _WIDE_PAGE.size : at + _WIDE_PAGE.size + 4]
+    return _WIDE_PAGE.unpack_from(data, at)[3] or int.from_bytes(listed, "little")
+
+
+def prefix_of(scan: Scan) -> bytes:
+    """Returns the prefix that the keys of `scan` share. All pages of a prefix give the same."""
+    end = scan.end or b""
+    if end and end[-1] and scan.start.startswith(before := end[:-1] + bytes((end[-1] - 1,))):
+        return before
+    return end[: common_prefix_length(scan.start, end)]
+
+
+def common_prefix_length(one: bytes, other: bytes) -> int:
+    """Returns the number of leading bytes that two keys have in common."""
+    size = min(len(one), len(other))
+    difference = int.from_bytes(one[:size]) ^ int.from_bytes(other[:size])
+    return size - (difference.bit_length() + 7) // 8
 
 
 def limit_per_partition(limit: int, partitions: int) -> int:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore import AsyncClient
+from kvstore import AsyncClient, Caller
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.dashboard.activity import ClusterActivity, MetricsSample, activity_between
@@ -38,6 +38,9 @@ class PollResult:
     """When a node last responded."""
     is_refused: bool = False
     """Whether the `problem` is that this user is not authorized."""
+    callers: Sequence[Caller] = ()
+    callers_problem: str | None = None
+    """Why the callers are not known, such as an unfinished upgrade."""
 
 
 class ClusterObserver:
@@ -64,8 +67,10 @@ class ClusterObserver:
         Does not raise if they fail to respond: the result says what is missing.
         """
         status = self.latest.status if self.latest else None
-        fetched, (hot_keys, hot_keys_problem) = await asyncio.gather(
-            self._fetch_status_and_metrics(), self.fetch_hot_keys(self.hot_by)
+        fetched, (hot_keys, hot_keys_problem), callers = await asyncio.gather(
+            self._fetch_status_and_metrics(),
+            self.fetch_hot_keys(self.hot_by),
+            self._fetch_callers(),
         )
         if isinstance(fetched, KVStoreError):
             problem: str | None = str(fetched)
@@ -79,14 +84,14 @@ class ClusterObserver:
                 status = found
         if problem is not None:
             self._last_sample = None  # no rates are computed across the gap
-            hot_keys, hot_keys_problem = (), None
+            hot_keys, hot_keys_problem = callers = (), None
         now_s = time.time()
         known_at_s = self.latest.known_at_s if self.latest else None
         if problem is None:
             known_at_s = now_s
         is_refused = isinstance(fetched, PermissionDenied | Unauthenticated)
         self.latest = PollResult(
-            now_s, status, problem, hot_keys, hot_keys_problem, known_at_s, is_refused
+            now_s, status, problem, hot_keys, hot_keys_problem, known_at_s, is_refused, *callers
         )
         return self.latest
 
@@ -101,6 +106,12 @@ class ClusterObserver:
             return error
         by_node = {each.node_id: each for each in metrics if each.problem is None}
         return status, MetricsSample(time.monotonic(), by_node)
+
+    async def _fetch_callers(self) -> tuple[Sequence[Caller], str | None]:
+        try:
+            return await self._client.callers(limit=self.hot_limit, timeout_s=_TIMEOUT_S), None
+        except KVStoreError as error:
+            return (), str(error)
 
     def _record_sample(self, sample: MetricsSample) -> None:
         if self._last_sample is not None:

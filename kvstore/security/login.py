@@ -31,17 +31,22 @@ RELOAD_INTERVAL_S: Final = 0.5
 class Login:
     """Supplies the authentication headers for calls, and reloads a token file when it changes."""
 
-    __slots__ = ("_file", "_file_version", "_headers", "_next_reload_s")
+    __slots__ = ("_file", "_file_version", "_headers", "_more", "_next_reload_s")
 
-    def __init__(self, headers: Headers = (), file: Path | None = None) -> None:
-        self._headers = headers
+    def __init__(self, headers: Headers = (), file: Path | None = None, more: Headers = ()) -> None:
+        self._headers = headers + more
+        self._more = more
         self._file = file
         self._next_reload_s = 0.0
         self._file_version: tuple[int, int] | None = None
 
     def __repr__(self) -> str:
         """Describes the login without revealing the token."""
-        return f"<Login of {'nobody' if not self._headers else self._headers[0][0]}>"
+        return f"<Login of {'nobody' if self._headers == self._more else self._headers[0][0]}>"
+
+    def with_headers(self, more: Headers) -> Login:
+        """Returns a login that sends `more` with each call too."""
+        return Login(self._headers, self._file, more)
 
     @property
     def headers(self) -> Headers:
@@ -75,7 +80,7 @@ class Login:
         try:
             found = file.stat()
             if (found.st_mtime_ns, found.st_ino) != self._file_version:
-                self._headers = _token_headers(_read_text(file))
+                self._headers = _token_headers(_read_text(file)) + self._more
                 self._file_version = (found.st_mtime_ns, found.st_ino)
         except (OSError, ValueError):
             return

@@ -22,11 +22,13 @@ from kvstore.cluster.overload import Served
 from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 from kvstore.codec.byteslist import ABSENT, length_at, string_at
 from kvstore.codec.command import BODY_AT, kinds_of
-from kvstore.codec.merged_page import partitions_in
+from kvstore.codec.merged_page import merged_page_at, partitions_in
 from kvstore.codec.results import REVISIONS_AT
 from kvstore.codec.routing import PROBE_SUFFIX, hash64
+from kvstore.codec.scan import decode_scan, keys_read, prefix_of
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import SectionResult, SectionStatus
+from kvstore.service.callers import CallerLoad
 from kvstore.service.hot_keys import HotKeySketch, counter_indexes
 from kvstore.system.histogram import Histogram
 
@@ -43,6 +45,7 @@ _SAMPLES_PER_INTERVAL: Final = int(SAMPLES_PER_S_MIN * _ADAPT_INTERVAL_S)
 
 _OK: Final = SectionStatus.OK
 _WRITE: Final = int(pb.SECTION_KIND_WRITE)
+_SCAN_STALE: Final = int(pb.SECTION_KIND_SCAN_STALE)
 _SCAN_MERGED: Final = int(pb.SECTION_KIND_SCAN_MERGED)
 _COUNT_AT: Final[dict[int, int]] = {
     pb.SECTION_KIND_WRITE: REVISIONS_AT,
@@ -60,6 +63,14 @@ _KEYS_AT: Final[dict[int, int]] = {
     pb.SECTION_KIND_READ_STALE: 8,
 }
 """By section kind, the offset of the list of keys in a read's body."""
+_SCAN_AT: Final[dict[int, int]] = {
+    pb.SECTION_KIND_SCAN: 0,
+    pb.SECTION_KIND_SCAN_MERGED: 0,
+    pb.SECTION_KIND_SCAN_SESSION: 8,
+    pb.SECTION_KIND_SCAN_STALE: 8,
+    pb.SECTION_KIND_SNAPSHOT_SCAN: 8,
+}
+"""By section kind, the offset of the scan in the body."""
 _U32: Final = Struct("<I")
 _POLLED_BY_GATEWAYS: Final = (b"\xffKV\x00notify-keyspace-events", PROBE_SUFFIX)
 """The ends of the keys that even an idle gateway polls, which would hide the user's hot keys."""
@@ -72,6 +83,8 @@ class HotBy(StrEnum):
     READS = "reads"
     WRITES = "writes"
     BYTES = "bytes"
+    SCANS = "scans"
+    """The keys that scans have read, by the prefix of the scan."""
 
 
 class KeyLoad(NamedTuple):
@@ -115,6 +128,9 @@ class LoadTracker:
         self.writes: Final = [0] * PARTITIONS_MAX
         self.bytes: Final = [0] * PARTITIONS_MAX
         """The estimated bytes of keys and values read and written, by partition."""
+        self._scanned: Final = [0]
+        """The keys that scans have read, in all partitions together."""
+        self._until_scan_sample = 0
         self._windows = [_Window(0.0, self._totals)]
         self._random: Final = Random(0).random
         self._until_sample = 0
@@ -128,8 +144,8 @@ class LoadTracker:
         """The pending samples, each as key, size, weight and whether it is a write."""
 
     @property
-    def _totals(self) -> tuple[list[int], list[int], list[int]]:
-        return self.reads, self.writes, self.bytes
+    def _totals(self) -> tuple[list[int], ...]:
+        return self.reads, self.writes, self.bytes, self._scanned
 
     @property
     def served(self) -> Served:
@@ -143,6 +159,7 @@ class LoadTracker:
         results: Sequence[SectionResult | None],
         began_s: float,
         now_s: float,
+        caller: CallerLoad,
     ) -> None:
         """Updates the counters, latencies and key samples for a finished `Batch` RPC.
 
@@ -163,6 +180,7 @@ class LoadTracker:
                 self.latencies[last].observe(now_s - began_s, done)
                 last, done = kind, 0
             result = answer.result
+            caller.size += len(result)
             if kind == _WRITE:
                 if result[1]:
                     continue  # the client retries or gives up
@@ -172,10 +190,13 @@ class LoadTracker:
                 count_at = _COUNT_AT.get(kind)
                 if count_at is None:
                     done += self._record_pages(kind, partition, result)
+                    if kind in _SCAN_AT:
+                        caller.scanned += self._record_scan(kind, request.bodies[slot], result)
                     continue
                 (count,) = _U32.unpack_from(result, count_at)
                 self.reads[partition] += count
             done += count
+            caller.keys += count
             self._operations_seen += count
             self._until_sample -= count
             if self._until_sample < 0:
@@ -191,6 +212,19 @@ class LoadTracker:
         count = partitions_in(result)
         self.reads[:count] = map((1).__add__, self.reads[:count])
         self._pages += count
+        return count
+
+    def _record_scan(self, kind: int, body: bytes, result: bytes) -> int:
+        """Returns the number of keys that a page has read, and samples them for their prefix."""
+        page_at = merged_page_at(result) if kind == _SCAN_MERGED else 8 * (kind == _SCAN_STALE)
+        count = keys_read(result, page_at)
+        self._scanned[0] += count
+        self._until_scan_sample -= count
+        if self._until_scan_sample < 0:
+            gap = int(self._random() * 2 * STRIDE_MAX)  # random, as for keys
+            weight, self._until_scan_sample = gap - self._until_scan_sample, gap
+            prefix = prefix_of(decode_scan(body[_SCAN_AT[kind] :]))
+            self._windows[-1].keys[HotBy.SCANS].add(prefix, counter_indexes(prefix), weight)
         return count
 
     def _sample_keys(
@@ -253,7 +287,7 @@ class LoadTracker:
         span_s = max(1.0, now_s - first.began_s)
         reads, writes, size = (
             (now[partition] - then[partition]) / span_s
-            for now, then in zip(self._totals, first.totals, strict=True)
+            for now, then in zip(self._totals[:3], first.totals[:3], strict=True)
         )
         return PartitionRates(reads, writes, size)
 

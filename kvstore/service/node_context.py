@@ -17,6 +17,7 @@ from kvstore.net.wire.map import map_to_wire
 from kvstore.replica.host import Host
 from kvstore.replica.log.times import TickTimes
 from kvstore.security.requirements import SecurityRequirements
+from kvstore.service.callers import CallerTracker
 from kvstore.service.load import LoadTracker
 from kvstore.service.overload import OverloadControl
 
@@ -80,6 +81,10 @@ class NodeContext:
     """Whether the node requires TLS and authentication."""
     load: LoadTracker = field(default_factory=LoadTracker)
     """The load that clients put on the node."""
+    callers: CallerTracker = field(init=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "callers", CallerTracker(self.host.monotonic_s))
 
     @property
     def cluster_id(self) -> str:

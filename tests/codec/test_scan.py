@@ -128,7 +128,7 @@ def test_arbitrary_bytes_round_trip_or_are_refused(data: bytes) -> None:
     "data",
     [
         pytest.param(b"\3\0" + bytes(8) + encode_list([b"", b""]), id="a newer format"),
-        pytest.param(b"\2\x08" + bytes(17) + encode_list([b"", b""]), id="an unknown flag of 2"),
+        pytest.param(b"\2\x10" + bytes(17) + encode_list([b"", b""]), id="an unknown flag of 2"),
         pytest.param(b"\2\2" + b"\5" * 17 + encode_list([b"", b""]), id="an unknown action"),
         pytest.param(b"\2\1" + bytes(17) + encode_list([b"", b""]), id="format 2 for nothing"),
         pytest.param(b"\1\2" + bytes(8) + encode_list([b"", b""]), id="an unknown flag"),

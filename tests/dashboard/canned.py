@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import cast
 
 from kvstore import AsyncClient
+from kvstore.client.admin.callers import Caller
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.node_metrics import NodeMetrics, parse_metrics
 from kvstore.client.admin.status import ClusterStatus
@@ -59,6 +60,9 @@ class CannedClient:
             else NodeMetrics(node.node_id, node.problem, {})
             for place, node in enumerate(self.found.nodes)
         )
+
+    async def callers(self, *, limit: int, timeout_s: float) -> tuple[Caller, ...]:
+        return ()
 
     async def hot_keys(self, by: str, *, limit: int, timeout_s: float) -> tuple[HotKey, ...]:
         return tuple(

@@ -12,6 +12,7 @@ from kvstore.codec.routing import key_hash
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.proof.bench.generators import Zipfian
 from kvstore.replica.requests import SectionResult, SectionStatus
+from kvstore.service.callers import CallerLoad
 from kvstore.service.hot_keys import TOP_KEYS_MAX, HotKeySketch, counter_indexes
 from kvstore.service.load import HotBy, LoadTracker
 
@@ -40,7 +41,7 @@ def test_the_ten_hottest_of_a_million_keys_are_found() -> None:
             request = pb.BatchRequest(
                 partition_ids=[0], kinds=[pb.SECTION_KIND_READ], bodies=[encode_list(asked[node])]
             )
-            loads[node].record_batch(request, found, now_s, now_s)
+            loads[node].record_batch(request, found, now_s, now_s, CallerLoad())
             asked[node].clear()
     hottest = sorted(
         (each for load in loads for each in load.hottest(HotBy.READS, 10, now_s)),

@@ -16,6 +16,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.redis.core.layout import DATABASES, KeyLayout
 from kvstore.redis.notifications.channels import SETTING
 from kvstore.replica.requests import SectionResult, SectionStatus
+from kvstore.service.callers import CallerLoad
 from kvstore.service.load import WINDOW_S, HotBy, LoadTracker
 
 NOW_S = 1000.0
@@ -39,7 +40,11 @@ def done(result: bytes) -> list[SectionResult | None]:
 def test_each_write_counts_for_its_partition_its_key_and_the_latencies() -> None:
     load = LoadTracker()
     load.record_batch(
-        call(pb.SECTION_KIND_WRITE, puts(KEYS)), done(encode_results([1, 2, 3])), 999.0, NOW_S
+        call(pb.SECTION_KIND_WRITE, puts(KEYS)),
+        done(encode_results([1, 2, 3])),
+        999.0,
+        NOW_S,
+        CallerLoad(),
     )
     assert load.writes[3] == 3
     assert load.bytes[3] == len(b"".join(KEYS)) + 3 * len(b"value")
@@ -53,7 +58,7 @@ def test_each_write_counts_for_its_partition_its_key_and_the_latencies() -> None
 def test_the_result_of_an_earlier_command_with_the_same_id_is_harmless() -> None:
     load = LoadTracker()
     request = call(pb.SECTION_KIND_WRITE, puts(KEYS[:1]))
-    load.record_batch(request, done(encode_results([1, 2, 3])), NOW_S, NOW_S)
+    load.record_batch(request, done(encode_results([1, 2, 3])), NOW_S, NOW_S, CallerLoad())
     assert [each.key for each in load.hottest(HotBy.WRITES, 9, NOW_S + 1)] == KEYS[:1]
 
 
@@ -73,7 +78,7 @@ def test_reads_of_all_consistency_levels_count_with_their_result_sizes(
     kind: int, body: bytes, result: bytes
 ) -> None:
     load = LoadTracker()
-    load.record_batch(call(kind, body), done(result), NOW_S, NOW_S)
+    load.record_batch(call(kind, body), done(result), NOW_S, NOW_S, CallerLoad())
     assert load.reads[3] == sum(load.latencies[kind].counts) == 3
     sizes = {each.key: each.per_s for each in load.hottest(HotBy.BYTES, 9, NOW_S + 1)}
     assert sizes == {b"a": 5.0, b"bb": 2.0, b"ccc": 3.0}
@@ -82,9 +87,15 @@ def test_reads_of_all_consistency_levels_count_with_their_result_sizes(
 def test_a_refused_request_counts_only_as_a_refusal() -> None:
     load = LoadTracker()
     request = call(pb.SECTION_KIND_WRITE, puts(KEYS))
-    load.record_batch(request, [SectionResult(SectionStatus.OVERLOADED)], NOW_S, NOW_S)
     load.record_batch(
-        request, done(encode_refusal(CommandOutcome.SESSION_UNKNOWN, 1 << 20)), NOW_S, NOW_S
+        request, [SectionResult(SectionStatus.OVERLOADED)], NOW_S, NOW_S, CallerLoad()
+    )
+    load.record_batch(
+        request,
+        done(encode_refusal(CommandOutcome.SESSION_UNKNOWN, 1 << 20)),
+        NOW_S,
+        NOW_S,
+        CallerLoad(),
     )
     assert load.refused[SectionStatus.OVERLOADED] == 1
     assert not any(load.writes)
@@ -93,7 +104,7 @@ def test_a_refused_request_counts_only_as_a_refusal() -> None:
 def test_rates_and_hot_keys_cover_only_the_recent_window() -> None:
     load = LoadTracker()
     request, answers = call(pb.SECTION_KIND_WRITE, puts([b"old"])), done(encode_results([1]))
-    load.record_batch(request, answers, NOW_S, NOW_S)
+    load.record_batch(request, answers, NOW_S, NOW_S, CallerLoad())
     assert load.rates(PartitionId(3), NOW_S + 2).writes == 0.5
     assert load.hottest(HotBy.WRITES, 1, NOW_S + WINDOW_S)
     later_s = NOW_S + 3 * WINDOW_S
@@ -110,6 +121,6 @@ def test_the_polls_of_gateways_hide_no_key_that_was_read_once() -> None:
         for keys in ([layout.channel(SETTING), *polled], [key]):
             request = call(pb.SECTION_KIND_READ, encode_list(keys))
             absent = done(encode_optional_list([None] * len(keys)))
-            load.record_batch(request, absent, NOW_S + second, NOW_S + second)
+            load.record_batch(request, absent, NOW_S + second, NOW_S + second, CallerLoad())
     for by in (HotBy.READS, HotBy.BYTES):
         assert [each.key for each in load.hottest(by, 64, NOW_S + 10)] == read

@@ -183,6 +183,7 @@ def _target_options(options: Options, args: Namespace) -> Options:
         tls_key=args.to_tls_key,
         token_file=args.to_token_file,
         is_bulk=True,
+        program=options.program,
     )
 
 

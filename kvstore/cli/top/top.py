@@ -14,20 +14,21 @@ from kvstore.parsing.values import parse_duration
 
 
 def add_top(parser: Parser) -> None:
-    """Watch what the cluster does: its nodes, busiest partitions and hot keys.
+    """Watch what the cluster does: its nodes, callers, busiest partitions and hot keys.
 
-    On a terminal, the view refreshes until you type q. The keys r, w and b list the keys that are
-    hot by reads, writes or bytes. In a pipe or a file, the command prints what it sees after each
-    interval.
+    On a terminal, the view refreshes until you type q. The keys r, w, b and s list the keys that
+    are hot by reads, writes, bytes or scans. In a pipe or a file, the command prints what it sees
+    after each interval.
 
       p99 ms  99 of 100 reads or writes took at most this long on the node
       cpu     100% is a whole core; a node uses little more than one
       free    space on the node's disk
       lag     log entries that the node, or a replica of the partition, still lacks
       leads   partitions that the node leads
+      share   a caller's rough share of the work, or a key's share of the measure
 
-    Figures for nodes cover the last interval; those for partitions and keys cover the last minute
-    or two.
+    Figures for nodes cover the last interval, those for callers the last minute, and those for
+    partitions and keys the last minute or two. Only an admin sees the callers of other users.
 
     examples:
       kvstore top
@@ -39,8 +40,8 @@ def add_top(parser: Parser) -> None:
 
     JSON: {"at", "problem", "healthy", "mood", "state", "notes", "security", "reads": {"per_s",
     "p50_ms", "p99_ms"}, "writes", "scans", "refused_per_s", "nodes": […], "partitions": […],
-    "hot_by", "hot_keys": […], "hot_keys_problem"}, one line for each interval. Unknown values are
-    null.
+    "hot_by", "hot_keys": […], "hot_keys_problem", "callers": […], "callers_problem"}, one line for
+    each interval. Unknown values are null.
     """
     add_ranking_option(parser, "What to rank hot keys by.")
     interval = bounded(

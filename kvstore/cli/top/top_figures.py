@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from kvstore.client.admin.callers import Caller
 from kvstore.client.admin.health import HealthSummary, node_state, summarize_health
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.security import SecuritySummary, security_of
@@ -98,6 +99,8 @@ class TopFrame:
     hot_keys: Sequence[HotKey]
     hot_keys_problem: str | None
     security: SecuritySummary = field(default_factory=SecuritySummary)
+    callers: Sequence[Caller] = ()
+    callers_problem: str | None = None
 
 
 def build_frame(
@@ -144,6 +147,8 @@ def build_frame(
         poll.hot_keys,
         poll.hot_keys_problem,
         security_of(status),
+        poll.callers,
+        poll.callers_problem,
     )
 
 

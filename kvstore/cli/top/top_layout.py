@@ -15,8 +15,8 @@ from kvstore.cli.top.top_figures import NodeFigures, TopFrame
 from kvstore.client.admin.health import Severity
 from kvstore.dashboard.activity import RateAndLatency
 
-_LINES_AROUND_TABLES: Final = 5
-"""Three table headers, and two empty lines."""
+_LINES_AROUND_TABLES: Final = 7
+"""Four table headers, and three empty lines."""
 FIXED_LINES: Final = _LINES_AROUND_TABLES + 4
 """The lines around the tables, and one each for the state, rates, advice and security."""
 _STATE_LINES_MAX: Final = 2
@@ -70,16 +70,20 @@ def render_frame(frame: TopFrame, width: int, height: int, key_help: str = "") -
     """
     foot = [Line(key_help, Style.QUIET)] if key_help else []
     header = _header_lines(frame, width)
-    rows = max(height - len(foot) - len(header) - _LINES_AROUND_TABLES, 3 * _ROWS_MIN)
+    rows = max(height - len(foot) - len(header) - _LINES_AROUND_TABLES, 4 * _ROWS_MIN)
     node_rows = min(len(frame.nodes), max(rows // 2, _ROWS_MIN))
-    partition_rows = min(len(frame.partitions), max((rows - node_rows) * 2 // 5, _ROWS_MIN))
+    caller_rows = min(max(len(frame.callers), 1), max((rows - node_rows) // 3, _ROWS_MIN))
+    rows -= node_rows + caller_rows
+    partition_rows = min(len(frame.partitions), max(rows * 2 // 5, _ROWS_MIN))
     lines = [*header, *_node_table(frame.nodes, node_rows, width)]
     if frame.problem is None:
         lines += [
             Line(""),
+            *_callers(frame, caller_rows, width),
+            Line(""),
             *_table(_PARTITIONS, frame.partitions[:partition_rows], width),
             Line(""),
-            *_hot_keys(frame, rows - node_rows - partition_rows, width),
+            *_hot_keys(frame, rows - partition_rows, width),
         ]
     lines = lines[: height - len(foot)]
     lines += [Line("")] * (height - len(foot) - len(lines))
@@ -139,6 +143,12 @@ def _node_table(nodes: Sequence[NodeFigures], rows: int, width: int) -> Iterator
     yield Line(
         f"{len(left)} more nodes" + (f", {unhealthy} of them unhealthy" if unhealthy else "")
     )
+
+
+def _callers(frame: TopFrame, rows: int, width: int) -> Iterator[Line]:
+    yield from _table(_CALLERS, frame.callers[:rows], width)
+    if not frame.callers:
+        yield Line(frame.callers_problem or "no calls in the last minute", Style.QUIET)
 
 
 def _hot_keys(frame: TopFrame, rows: int, width: int) -> Iterator[Line]:
@@ -233,8 +243,21 @@ _PARTITIONS: Final = (
     Column("lag", lambda partition: _count(partition.lag), width=6),
     Column("leader", lambda partition: partition.leader or "none", is_text=True),
 )
+_CALLERS: Final = (
+    Column("share", lambda caller: f"{caller.share:.0%}"),
+    Column("calls/min", lambda caller: _count(caller.calls)),
+    Column("keys/min", lambda caller: _count(caller.keys), screen_width_min=100),
+    Column("scanned/min", lambda caller: _count(caller.scanned_keys)),
+    Column("bytes/min", lambda caller: _size(caller.bytes)),
+    Column("program", lambda caller: fit_to_width(caller.program, 24).rstrip(), is_text=True),
+    Column("host", lambda caller: caller.host or "-", is_text=True),
+    Column("user", lambda caller: caller.user or "-", is_text=True),
+    Column("address", lambda caller: caller.address, is_text=True),
+)
 _KEYS: Final = (
     Column("share", lambda key: f"{key.share:.1%}", width=6),
-    Column("partition", lambda key: str(key.partition)),
-    Column("key", lambda key: key.key.decode(errors="backslashreplace"), is_text=True),
+    Column("partition", lambda key: "-" if key.partition is None else str(key.partition)),
+    Column(
+        "key", lambda key: key.key.decode(errors="backslashreplace") or "(all keys)", is_text=True
+    ),
 )

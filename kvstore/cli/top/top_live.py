@@ -13,7 +13,7 @@ from kvstore.cli.top.top_layout import render_frame
 from kvstore.cli.top.top_poller import TopPoller
 from kvstore.client.admin.hot_keys import HotBy
 
-_HOT_BY: Final[dict[str, HotBy]] = {"r": "reads", "w": "writes", "b": "bytes"}
+_HOT_BY: Final[dict[str, HotBy]] = {"r": "reads", "w": "writes", "b": "bytes", "s": "scans"}
 _QUIT: Final = frozenset("qQ\x03\x04\x1c")
 """The keys that quit: q, Ctrl-C, Ctrl-D and Ctrl-\\."""
 _FIRST_INTERVAL_S: Final = 0.5

@@ -14,7 +14,8 @@ from kvstore.cli.keys.ranges import write_nonblocking
 from kvstore.cli.options import as_record
 from kvstore.cli.top.top_figures import TopFrame, build_frame
 from kvstore.cli.top.top_layout import FIXED_LINES, render_frame
-from kvstore.client.admin.hot_keys import LIMIT_MAX, HotBy
+from kvstore.client.admin.callers import LIMIT_MAX
+from kvstore.client.admin.hot_keys import HotBy
 from kvstore.console.printing import json_line
 from kvstore.dashboard.observer import ClusterObserver
 from kvstore.errors import PermissionDenied, Unavailable
@@ -93,4 +94,6 @@ def _record(frame: TopFrame) -> dict[str, object]:
         "hot_by": frame.hot_by,
         "hot_keys": [hot_key_record(key) for key in frame.hot_keys],
         "hot_keys_problem": frame.hot_keys_problem,
+        "callers": [as_record(caller) for caller in frame.callers],
+        "callers_problem": frame.callers_problem,
     }

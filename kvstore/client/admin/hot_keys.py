@@ -11,24 +11,21 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, Protocol, get_args
 
+from kvstore.client.admin.callers import ask_all, check_limit
 from kvstore.client.transport.connection import ConnectionPool
-from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.ids import NodeId, PartitionId
 from kvstore.cluster.partition.hot_partitions import count_shared, hot_partitions
-from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.placement import spread_leaders
 from kvstore.codec.routing import partition_for
 from kvstore.codec.tags import routing_key
 from kvstore.codec.text import to_cell
-from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
+from kvstore.errors import InvalidArgument, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
-from kvstore.net.status import CallFailed
 
 HOT_KEYS: Final = Method(pb.HotKeysRequest, pb.HotKeysResponse)
-HotBy = Literal["reads", "writes", "bytes"]
-LIMIT_MAX: Final = 64
-"""The number of hot keys that each node tracks."""
+HotBy = Literal["reads", "writes", "bytes", "scans"]
 
 _HOT_SPOT_FACTOR: Final = 4
 """A partition is reported at this multiple of the average load, even if it has its own leader."""
@@ -45,11 +42,13 @@ class HotKey:
     """A heavily used key. The figures are estimates over the last minute or two."""
 
     key: bytes
-    partition: PartitionId
+    """The key, or for scans their prefix."""
+    partition: PartitionId | None
+    """None for the prefix of scans."""
     per_s: float
-    """Reads, writes or bytes per second, depending on `by`."""
+    """Reads, writes, bytes or scanned keys per second, depending on `by`."""
     share: float
-    """The key's share of all reads, writes or bytes in the cluster, from 0 to 1."""
+    """The key's share of that measure in the whole cluster, from 0 to 1."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +73,7 @@ async def fetch_hot_keys(
     """
     if by not in get_args(HotBy):
         raise InvalidArgument(f"by is {by!r}; it must be one of {get_args(HotBy)}")
-    if not 1 <= limit <= LIMIT_MAX:
-        raise InvalidArgument(f"limit is {limit}; it must be from 1 to {LIMIT_MAX}")
+    check_limit(limit)
     return (await _fetch_all_hot_keys(connections, cluster_map, by, timeout_s))[:limit]
 
 
@@ -85,21 +83,7 @@ async def _fetch_all_hot_keys(
     """Returns the hot keys of every responding node, hottest first."""
     request = pb.HotKeysRequest(by=f"HOT_BY_{by.upper()}")
 
-    async def fetch(node: NodeInfo) -> pb.HotKeysResponse | CallFailed:
-        try:
-            return await connections.to(node.address).call(HOT_KEYS, request, timeout_s)
-        except CallFailed as error:
-            return error  # the node is down
-
-    outcomes = await asyncio.gather(*map(fetch, cluster_map.nodes))
-    responses = [each for each in outcomes if isinstance(each, pb.HotKeysResponse)]
-    if not responses:
-        failures = [classify_error(each) for each in outcomes if isinstance(each, CallFailed)]
-        for failure in failures:
-            if failure.verdict in (RetryVerdict.DENIED, RetryVerdict.STRANGER):
-                raise failure.error()
-        reasons = "; ".join(sorted({failure.detail for failure in failures}))
-        raise Unavailable(f"no node reports its hot keys: {reasons}")
+    responses = await ask_all(connections, cluster_map, HOT_KEYS, request, timeout_s, "hot keys")
     all_per_s = sum(response.total_per_s for response in responses)
     per_s: dict[bytes, float] = {}
     for response in responses:
@@ -110,9 +94,9 @@ async def _fetch_all_hot_keys(
     return tuple(
         HotKey(
             key,
-            partition_for(key, partitions),
+            None if by == "scans" else partition_for(key, partitions),
             per_s[key],
-            min(1.0, per_s[key] / all_per_s),
+            min(1.0, per_s[key] / (all_per_s or 1.0)),
         )
         for key in hottest
     )

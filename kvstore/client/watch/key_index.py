@@ -6,7 +6,8 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Generic, TypeVar
 
-from kvstore.codec.key_ranges import KeyRange, common_prefix_length, merge_ranges
+from kvstore.codec.key_ranges import KeyRange, merge_ranges
+from kvstore.codec.scan import common_prefix_length
 
 T = TypeVar("T")
 

@@ -191,8 +191,9 @@ def request_block(
         (":authority", authority),
         ("te", "trailers"),
         ("content-type", "application/grpc"),
-        ("user-agent", f"kvstore/{RELEASE}"),
     ]
+    if "user-agent" not in dict(more):
+        headers.append(("user-agent", f"kvstore/{RELEASE}"))
     if timeout_ms is not None:
         headers.append(("grpc-timeout", _timeout(timeout_ms)))
     headers += more

@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, Generic, TypeVar
 
-from kvstore.codec.key_ranges import KeyRange, KeyRangeSet, common_prefix_length
+from kvstore.codec.key_ranges import KeyRange, KeyRangeSet
+from kvstore.codec.scan import common_prefix_length
 
 PREFIX_BYTES_MAX: Final = 64
 """The longest indexed prefix. A key needs at most this many lookups, plus one."""

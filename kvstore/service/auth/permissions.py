@@ -46,6 +46,7 @@ REQUIRED_CALLERS: Final[Mapping[str, RequiredCaller]] = {
             "/kvstore.v1.Admin/Status",
             "/kvstore.v1.Admin/GetMap",
             "/kvstore.v1.Admin/Metrics",
+            "/kvstore.v1.Admin/Callers",
             "/kvstore.v1.Admin/ReadOnly",
             "/kvstore.v1.Relay/Tunnel",
         ),

@@ -320,8 +320,8 @@ def _decode_merged_scan(body: bytes) -> Scan:
     """Decodes a scan of all partitions. Raises CodecError or InvalidArgument."""
     scan = decode_scan(body)
     # Permission checks exempt the actions that only keep or close a view.
-    if scan.view_action is not ViewAction.NONE:
-        raise InvalidArgument("a merged scan has no view")
+    if scan.view_action is not ViewAction.NONE or scan.sizes:
+        raise InvalidArgument("a merged scan has no view, and gives no sizes")
     return scan
 
 

@@ -11,6 +11,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.handler import PendingResponse
 from kvstore.replica.requests import Request
 from kvstore.replica.traces import TracedRequest
+from kvstore.service.callers import CallerLoad
 from kvstore.service.kv.batch import BatchReply, response_of, start_traces
 from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import as_status
@@ -27,6 +28,7 @@ class BatchCall(PendingResponse):
     """
 
     __slots__ = (
+        "_caller",
         "_count",
         "_peer",
         "_request",
@@ -45,6 +47,7 @@ class BatchCall(PendingResponse):
         peer: str,
         size: int,
         reserve: Callable[[int], bool],
+        caller: CallerLoad,
     ) -> None:
         """Admission control must already have admitted the `size` bytes of `request` from the
         address `peer`. `reserve` reserves bytes of the response quota, or returns False."""
@@ -52,6 +55,7 @@ class BatchCall(PendingResponse):
         self._this_node = this_node
         self._request = request
         self._peer = peer
+        self._caller = caller
         self._count = len(request.bodies)
         self._size = size
         self._requests: list[Request] = []
@@ -76,7 +80,7 @@ class BatchCall(PendingResponse):
             raise as_status(problem) if isinstance(problem, KVStoreError) else problem
         this_node, request = self._this_node, self._request
         this_node.load.record_batch(
-            request, self.reply.results, self.began_s, this_node.host.monotonic_s()
+            request, self.reply.results, self.began_s, this_node.host.monotonic_s(), self._caller
         )
         return with_news(this_node, request, response_of(self.reply))
 

@@ -18,6 +18,7 @@ from kvstore.service.auth.caller_context import current_restricted_rights
 from kvstore.service.kv.batch import SECTIONS_MAX, submit_sections
 from kvstore.service.kv.batch_call import BatchCall, TicketCall
 from kvstore.service.kv.batch_waves import WaveSubmitter, is_small
+from kvstore.service.kv.counted_calls import counted
 from kvstore.service.kv.events import EventCalls
 from kvstore.service.kv.plain_calls import PlainCalls
 from kvstore.service.kv.plain_get_put import GetPutCalls
@@ -68,7 +69,7 @@ class KVService:
         # would block the batches, and with them the small reads of all other callers.
         plain_quota = ResponseQuota(responses_bytes // 2)
         self._plain = PlainCalls(caller_client, plain_quota)
-        self._get_put = GetPutCalls(caller_client, plain_quota)
+        self._get_put = GetPutCalls(caller_client, plain_quota, this_node.callers)
         election_s = this_node.host.config.election_ticks_max * self._tick_s
         self._watches = WatchCalls(
             caller_client, responses_bytes // 2, read_ahead_bytes, election_s
@@ -83,7 +84,10 @@ class KVService:
             Put=self._get_put.begin_put,
         )
         return {
-            path: replace(handler, request_bytes_max=self._request_bytes_max)
+            path: replace(
+                handler if path.endswith("/Batch") else counted(handler, self._this_node.callers),
+                request_bytes_max=self._request_bytes_max,
+            )
             for path, handler in methods.items()
         }
 
@@ -175,9 +179,10 @@ class KVService:
     def _admit(self, request: pb.BatchRequest, size: int, context: Context) -> BatchCall:
         """Counts a request of `size` bytes against the node's admission limits, and returns the
         admitted call. Raises CallRefused."""
-        peer = context.peer()
+        peer, caller = context.peer(), self._this_node.callers.record_call(context, size)
         self._reserve(peer, len(request.bodies), size)
-        return BatchCall(self._this_node, request, peer, size, self._quota.reserver_for(context))
+        reserve = self._quota.reserver_for(context)
+        return BatchCall(self._this_node, request, peer, size, reserve, caller)
 
     def _reserve(self, peer: str, requests: int, size: int) -> None:
         """Reserves capacity. Raises CallRefused, with a retry delay, if a limit is reached."""

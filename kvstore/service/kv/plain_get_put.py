@@ -22,6 +22,7 @@ from kvstore.codec.record import HEADER
 from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.handler import PendingResponse
+from kvstore.service.callers import CallerLoad, CallerTracker
 from kvstore.service.kv.plain_messages import level_of, set_receipt
 from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.rpc.handlers import Context, as_status, time_left_s
@@ -69,12 +70,15 @@ class GetPutCalls:
     This fast path (`Handler.begin`) covers gets of small values, and puts without options.
     """
 
-    __slots__ = ("_caller_client", "_quota")
+    __slots__ = ("_caller_client", "_callers", "_quota")
 
-    def __init__(self, caller_client: Callable[[], AsyncClient], quota: ResponseQuota) -> None:
+    def __init__(
+        self, caller_client: Callable[[], AsyncClient], quota: ResponseQuota, callers: CallerTracker
+    ) -> None:
         """`caller_client` returns the client that acts for the current caller. `quota` limits the
         memory of unread responses, and is shared by all calls of the node."""
         self._caller_client = caller_client
+        self._callers = callers
         self._quota = quota
 
     def begin_get(self, request: pb.GetRequest, context: Context) -> PendingResponse | None:
@@ -87,7 +91,8 @@ class GetPutCalls:
             read = queue_get(dispatcher, request, dispatcher.loop.time() + time_left_s(context))
         except KVStoreError:
             return None
-        return _PendingGet(read, request.key, self._quota)
+        caller = self._callers.record_call(context, request.ByteSize())
+        return _PendingGet(read, request.key, self._quota, caller)
 
     def begin_put(self, request: pb.PutRequest, context: Context) -> PendingResponse | None:
         """Queues a put that has only a key and a value, and returns its pending response. Returns
@@ -105,16 +110,20 @@ class GetPutCalls:
             write = dispatcher.write(_PUT, key, value, deadline_s, receipts)
         except KVStoreError:
             return None
+        self._callers.record_call(context, request.ByteSize()).keys += 1
         return _PendingPut(write, receipts)
 
 
 class _PendingGet(PendingResponse):
     """A Get RPC, served without a task, that waits for its record."""
 
-    __slots__ = ("_key", "_quota")
+    __slots__ = ("_caller", "_key", "_quota")
 
-    def __init__(self, future: Future[Any], key: bytes, quota: ResponseQuota) -> None:
+    def __init__(
+        self, future: Future[Any], key: bytes, quota: ResponseQuota, caller: CallerLoad
+    ) -> None:
         super().__init__(future)
+        self._caller = caller
         self._key = key
         self._quota = quota
 
@@ -122,8 +131,11 @@ class _PendingGet(PendingResponse):
         """Returns the response; None if the record is so large that it must wait for quota."""
         stored: bytes | None
         stored, receipt = _result_of(self.future)
-        if not self._quota.record_response(0 if stored is None else len(self._key) + len(stored)):
+        size = 0 if stored is None else len(self._key) + len(stored)
+        if not self._quota.record_response(size):
             return None
+        self._caller.keys += 1
+        self._caller.size += size
         return get_response(self._key, stored, receipt)
 
 

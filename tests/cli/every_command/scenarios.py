@@ -56,6 +56,8 @@ READS: Final = (
     Scenario("history k --backup {archive} --limit 1", _KEY),
     Scenario("watch k --snapshot --limit 1", _KEY),
     Scenario("hot", ("get k",)),
+    Scenario("hot --callers", ("get k",)),
+    Scenario("du", _KEY),
     *map(Scenario, ("status", "nodes", "locate k", "explain k", "health", "health {n1}")),
     *map(Scenario, ("top --once --interval 100ms", "rebalance status", "configure")),
     Scenario("node ok-to-stop n2", code=1),

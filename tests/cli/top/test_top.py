@@ -51,7 +51,7 @@ def test_top_fills_a_terminal_of_any_size(terminal: LiveTerminal) -> None:
         terminal.resize(columns, lines)
         text = terminal.shows(lambda text: text.splitlines()[-1].startswith("q quit"))
         assert text[10:].startswith(ALL_UP)
-        assert ("address" in text) == (columns == 200)
+        assert ("connections address" in text) == (columns == 200)
 
 
 def test_only_lines_that_changed_are_sent_again(terminal: LiveTerminal) -> None:

@@ -96,7 +96,7 @@ def test_unhealthy_nodes_are_listed_first_among_many() -> None:
     rows = [line for line in lines if line.text.startswith("n")]
     assert rows[1].text.split()[:2] == ["n50", "down"]
     assert rows[1].style is Style.BAD
-    assert "58 more nodes" in text_of(top_frame(nodes=64, down="n50"), 80, 24)
+    assert "59 more nodes" in text_of(top_frame(nodes=64, down="n50"), 80, 24)
 
 
 def test_a_failed_poll_shows_no_stale_figures() -> None:

@@ -19,6 +19,7 @@ class Call:
 
     def __init__(self, peer: str = "[::1]:1") -> None:
         self._peer = peer
+        self.headers: dict[str, str] = {}
 
     def peer(self) -> str:
         return self._peer

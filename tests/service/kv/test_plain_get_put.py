@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import AsyncExitStack
 from random import Random
 
@@ -16,6 +17,7 @@ from kvstore.security.caller import Caller
 from kvstore.service.auth import user_clients
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.auth.user_clients import UserClients
+from kvstore.service.callers import CallerTracker
 from kvstore.service.kv.plain_calls import PlainCalls
 from kvstore.service.kv.plain_get_put import GetPutCalls
 from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
@@ -55,7 +57,7 @@ class PlainServer:
         self.main.count = 0
         methods = service_methods(KV, self.main)
         if is_fast:
-            fast = GetPutCalls(lambda: self.client, quota)
+            fast = GetPutCalls(lambda: self.client, quota, CallerTracker(time.monotonic))
             methods = with_begin_hooks(methods, Get=fast.begin_get, Put=fast.begin_put)
         self.door = await stack.enter_async_context(LocalServer(more=[methods]))
         dialer = self.door.dialer()

@@ -32,6 +32,7 @@ class Call:
 
     def __init__(self, caller: str = "one", timeout_s: float = 60) -> None:
         self.caller = caller
+        self.headers: dict[str, str] = {}
         self.timeout_s = timeout_s
         self.callbacks: list[Callable[[Any], None]] = []
 

@@ -14,6 +14,7 @@ class HotBy(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     HOT_BY_READS: _ClassVar[HotBy]
     HOT_BY_WRITES: _ClassVar[HotBy]
     HOT_BY_BYTES: _ClassVar[HotBy]
+    HOT_BY_SCANS: _ClassVar[HotBy]
 
 class Change(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -36,6 +37,7 @@ HOT_BY_UNSPECIFIED: HotBy
 HOT_BY_READS: HotBy
 HOT_BY_WRITES: HotBy
 HOT_BY_BYTES: HotBy
+HOT_BY_SCANS: HotBy
 CHANGE_UNSPECIFIED: Change
 CHANGE_DRAIN: Change
 CHANGE_UNDRAIN: Change
@@ -64,6 +66,38 @@ class GetRightsResponse(_message.Message):
     write_prefixes: _containers.RepeatedScalarFieldContainer[bytes]
     is_admin: bool
     def __init__(self, needs_login: bool = ..., read_prefixes: _Optional[_Iterable[bytes]] = ..., write_prefixes: _Optional[_Iterable[bytes]] = ..., is_admin: bool = ...) -> None: ...
+
+class CallersRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class CallersResponse(_message.Message):
+    __slots__ = ("callers",)
+    CALLERS_FIELD_NUMBER: _ClassVar[int]
+    callers: _containers.RepeatedCompositeFieldContainer[Caller]
+    def __init__(self, callers: _Optional[_Iterable[_Union[Caller, _Mapping]]] = ...) -> None: ...
+
+class Caller(_message.Message):
+    __slots__ = ("program", "host", "user", "address", "calls", "keys", "scanned_keys", "size", "work")
+    PROGRAM_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    CALLS_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    SCANNED_KEYS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    WORK_FIELD_NUMBER: _ClassVar[int]
+    program: str
+    host: str
+    user: str
+    address: str
+    calls: int
+    keys: int
+    scanned_keys: int
+    size: int
+    work: int
+    def __init__(self, program: _Optional[str] = ..., host: _Optional[str] = ..., user: _Optional[str] = ..., address: _Optional[str] = ..., calls: _Optional[int] = ..., keys: _Optional[int] = ..., scanned_keys: _Optional[int] = ..., size: _Optional[int] = ..., work: _Optional[int] = ...) -> None: ...
 
 class HotKeysRequest(_message.Message):
     __slots__ = ("by",)

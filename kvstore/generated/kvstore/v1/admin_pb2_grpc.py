@@ -99,6 +99,11 @@ class AdminStub(object):
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.HotKeysRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.HotKeysResponse.FromString,
                 _registered_method=True)
+        self.Callers = channel.unary_unary(
+                '/kvstore.v1.Admin/Callers',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.CallersRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.CallersResponse.FromString,
+                _registered_method=True)
         self.Metrics = channel.unary_unary(
                 '/kvstore.v1.Admin/Metrics',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.MetricsRequest.SerializeToString,
@@ -227,6 +232,13 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Callers(self, request, context):
+        """Returns this node's busiest callers. A user who is no admin gets only its own.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Metrics(self, request, context):
         """Returns the node's metrics in Prometheus text format (docs/reference/metrics.md).
         """
@@ -324,6 +336,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.HotKeys,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.HotKeysRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.HotKeysResponse.SerializeToString,
+            ),
+            'Callers': grpc.unary_unary_rpc_method_handler(
+                    servicer.Callers,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.CallersRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.CallersResponse.SerializeToString,
             ),
             'Metrics': grpc.unary_unary_rpc_method_handler(
                     servicer.Metrics,
@@ -697,6 +714,33 @@ class Admin(object):
             '/kvstore.v1.Admin/HotKeys',
             kvstore_dot_v1_dot_admin__pb2.HotKeysRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.HotKeysResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Callers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/Callers',
+            kvstore_dot_v1_dot_admin__pb2.CallersRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.CallersResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -1,0 +1,162 @@
+"""Adds up the sizes of the keys under a prefix, by child prefix. No value crosses the network.
+
+The next page always comes from the partition that is furthest behind. So a child is complete once
+every partition has passed it, and only the largest complete children need to stay in memory.
+"""
+
+from __future__ import annotations
+
+from asyncio import Future
+from bisect import bisect_left
+from collections import deque
+from dataclasses import dataclass
+from heapq import heapify, heappop, heappush, nlargest
+from operator import add
+from typing import Final
+
+from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.dispatch.levels import require_level
+from kvstore.client.dispatch.read_sections import ScanSection
+from kvstore.client.rights import fetch_rights
+from kvstore.client.scan.range_ops import COUNTED_AT_ONCE, COUNTED_KEYS_MAX, CountProgress
+from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.scan.scan_part import LivePageSource, discard
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.levels import FEATURES_0_16
+from kvstore.codec.scan import Page, Scan, decode_sizes, prefix_end
+
+REDIS_PAGES: Final = b"/\xff\xff"
+"""Ends the prefix of the pages of a Redis database's large collections (redis/core/layout.py)."""
+_PAGE_BYTES: Final = 4 << 20
+"""How much a node reads for one page."""
+_CHILDREN_MIN: Final = 10_000
+"""With fewer children in memory, none is dropped."""
+
+
+@dataclass(frozen=True, slots=True)
+class PrefixSize:
+    """How much the keys with one prefix hold."""
+
+    prefix: bytes
+    keys: int
+    size: int
+    """The bytes of the keys and their values in one replica, before compression."""
+    keys_without_ttl: int
+
+
+@dataclass(frozen=True, slots=True)
+class Sizes:
+    """What takes the space under a prefix."""
+
+    total: PrefixSize
+    children: tuple[PrefixSize, ...]
+    """The largest children, largest first. A child's prefix ends with the next separator. The keys
+    without a further separator form one child, which has the prefix of `total`. So do the contents
+    of a Redis database's large collections, with a prefix that ends with the bytes FF FF."""
+    largest_keys: tuple[tuple[bytes, int], ...]
+    """The largest keys with their sizes, largest first."""
+    is_partial: bool = False
+    """Whether the figures cover only a part of the prefix, because the user may read no more."""
+
+
+class _Sums:
+    """The figures of the pages so far. A sum has the fields of PrefixSize after the prefix."""
+
+    def __init__(self, key_range: ScanRange, limit: int) -> None:
+        self.total = [0, 0, 0]
+        self._range, self._limit = key_range, limit
+        self._children: dict[bytes, list[int]] = {}
+        self._children_max = _CHILDREN_MIN
+        self._largest: list[tuple[int, bytes]] = []
+
+    def add(self, page: Page) -> None:
+        keys, first = page.keys, 0
+        values, has_ttls = decode_sizes(page.records)
+        sizes = list(map(add, map(len, keys), values))
+        self.total = list(map(add, self.total, (len(keys), sum(sizes), has_ttls.count(0))))
+        while first < len(keys):
+            child, end = self._child_of(keys[first]), first + 1
+            if child != self._range.start:
+                after = prefix_end(child)
+                end = len(keys) if after is None else bisect_left(keys, after, end)
+            sums = self._children.setdefault(child, [0, 0, 0])
+            sums[0] += end - first
+            sums[1] += sum(sizes[first:end])
+            sums[2] += has_ttls.count(0, first, end)
+            first = end
+        least = self._largest[-1][0] if len(self._largest) == self._limit else 0
+        if max(sizes, default=0) > least:
+            found = (e for e in zip(sizes, keys, strict=True) if REDIS_PAGES not in e[1])
+            self._largest = nlargest(self._limit, [*self._largest, *found])
+
+    def _child_of(self, key: bytes) -> bytes:
+        separator, level_at = self._range.separator, self._range.level_at
+        at, pages_at = key.find(separator, level_at), key.find(REDIS_PAGES, max(0, level_at - 1))
+        if pages_at >= 0 and not 0 <= at < pages_at + len(REDIS_PAGES) - len(separator):
+            return key[: pages_at + len(REDIS_PAGES)]
+        return self._range.start if at < 0 else key[: at + len(separator)]
+
+    def drop_small_children(self, passed: bytes) -> None:
+        """Frees memory, if all partitions have been read up to the key `passed`."""
+        children = self._children
+        if len(children) > self._children_max:
+            complete = [each for each in children if each < passed[: len(each)]]
+            for each in sorted(complete, key=self._order)[self._limit :]:
+                del children[each]
+            self._children_max = 2 * len(children) + _CHILDREN_MIN
+
+    def _order(self, child: bytes) -> tuple[int, bytes]:
+        return -self._children[child][1], child
+
+    def result(self, hidden: int, *, is_partial: bool) -> Sizes:
+        largest = sorted(self._children, key=self._order)[: self._limit]
+        return Sizes(
+            PrefixSize(self._range.start[hidden:], *self.total),
+            tuple(PrefixSize(each[hidden:], *self._children[each]) for each in largest),
+            tuple((key[hidden:], size) for size, key in self._largest),
+            is_partial,
+        )
+
+
+async def measure(
+    core: ClientCore,
+    key_range: ScanRange,
+    hidden: int,
+    limit: int,
+    progress: CountProgress,
+    timeout_s: float | None,
+) -> Sizes:
+    """Implements `sizes`. The results omit the first `hidden` bytes of each key."""
+    dispatcher, deadline_s = await core.begin(timeout_s)
+    await require_level(dispatcher, deadline_s, FEATURES_0_16, "measuring sizes")
+    whole = key_range.start, key_range.end
+    # If no part is readable, the nodes refuse the whole range.
+    readable = (await fetch_rights(core, timeout_s)).reads.within(whole) or [whole]
+    pages = LivePageSource(core.checked_timeout_s(timeout_s), ScanSection, 0, None)
+    sums = _Sums(key_range, limit)
+    left = [
+        (start, PartitionId(each), end)
+        for start, end in readable
+        for each in ScanRange(start, end).partitions(dispatcher.partitions)
+    ]
+    heapify(left)
+    pending = deque[tuple[bytes, PartitionId, bytes | None, Future[Page]]]()
+    try:
+        while left or pending:
+            while left and len(pending) < COUNTED_AT_ONCE:
+                start, partition, end = heappop(left)
+                query = Scan(start, end, COUNTED_KEYS_MAX, _PAGE_BYTES, sizes=True)
+                deadline_s = dispatcher.loop.time() + pages.timeout_s
+                request = pages.page(dispatcher, partition, query, deadline_s)
+                pending.append((start, partition, end, request))
+            starts = [each[0] for each in pending] + [each[0] for each in left[:1]]
+            sums.drop_small_children(min(starts))
+            _start, partition, end, request = pending.popleft()
+            sums.add(page := await request)
+            progress(sums.total[0])
+            if page.more and page.keys:
+                heappush(left, (page.keys[-1] + b"\0", partition, end))
+    finally:
+        for *_range, request in pending:
+            discard(request)
+    return sums.result(hidden, is_partial=readable != [whole])
