@@ -30,6 +30,7 @@ machine depends on this value: never change it."""
 _EXTRAS: Final = 1
 _HEAD: Final = Struct("<BBBI")
 _REFUSED: Final = Struct("<BBQ")
+_DONE_WITH_EXTRAS: Final = bytes((RESULTS_FORMAT, 0, _EXTRAS))
 _FLAGS_AT: Final = 2
 REVISIONS_AT: Final = _HEAD.size - 4
 """The offset of the revision count, which the revisions follow."""
@@ -43,7 +44,7 @@ class CommandOutcome(IntEnum):
     SESSION_UNKNOWN = 1
     """The partition does not know the session, and may have forgotten it."""
     FORGOTTEN = 2
-    """The result is gone: the client had released it, or it was large and the client was idle."""
+    """The result is gone: the client had released it, or it had extras and the client was idle."""
     WINDOW_FULL = 3
     """The command's sequence number is too far above the session's `lowest`."""
     READ_ONLY = 4
@@ -91,6 +92,14 @@ def encode_results(revisions: Sequence[int], extras: Sequence[bytes | None] | No
 def has_extras(results: bytes) -> bool:
     """Returns whether any operation in the encoded `results` has a detailed result (an extra)."""
     return results[_FLAGS_AT] == _EXTRAS
+
+
+def may_hold_values(results: bytes) -> bool:
+    """Returns whether the encoded `results`, which may be a refusal, have extras.
+
+    A long refusal can pass `is_large`, and then has to pass here too.
+    """
+    return results.startswith(_DONE_WITH_EXTRAS) or is_large(results)
 
 
 def is_large(results: bytes) -> bool:

@@ -265,6 +265,24 @@ class CommitLog:
         except OSError as problem:
             raise self._fail(problem) from problem
 
+    def retire_files(self, *, ends_segment: bool) -> None:
+        """Keeps the current files from being reused, so that their records are gone once their
+        segments are dropped. With `ends_segment`, also begins a short segment, if there is space.
+
+        Must be called by the appending thread. Raises CommitLogFailed, which is permanent, if
+        the disk fails.
+        """
+        if self._failure is not None or self._writer is None:
+            return
+        try:
+            self._store.retire_files()
+            if ends_segment:
+                self._make_segment(0, SegmentSize.SHORT)
+        except ResourceExhausted:
+            return
+        except OSError as problem:
+            raise self._fail(problem) from problem
+
     def missing_segment(self, files: FileSystem) -> str:
         """Returns the path of a segment that another program has deleted, or "". Call this in the
         appending thread. Raises OSError if a check fails."""

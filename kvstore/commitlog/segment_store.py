@@ -3,7 +3,8 @@
 A segment that is no longer needed is first marked as released. It is dropped only when the next
 segment is created, because the new segment's header records the oldest segment that must exist.
 The dropped file is kept as a spare if a spare is needed. Its blocks are already allocated, so
-reusing it for a later segment is cheap.
+reusing it for a later segment is cheap. A reused file keeps old records until they are
+overwritten, so all files are retired from time to time.
 """
 
 from __future__ import annotations
@@ -66,6 +67,8 @@ class SegmentStore:
         self._regular_bytes = options.segment_bytes + -options.segment_bytes % ALIGNMENT
         self._sizes: dict[int, int] = {}
         self._spare: Spare | None = None
+        self._retired_through = 0
+        """The files of the segments up to this number are not reused."""
         self.headers: dict[int, SegmentHeader] = {}
         """The headers of the log's segments, oldest first. The dict is replaced rather than
         mutated, because other threads read it."""
@@ -161,6 +164,12 @@ class SegmentStore:
         if self._wants_spare():
             self._add_spare(self._reserve(self._regular_bytes))
 
+    def retire_files(self) -> None:
+        """Keeps all files that may hold records from being reused. Raises OSError."""
+        self._retired_through = self.last
+        if self._spare is not None and not self._spare.is_blank:
+            self._remove_spare(self._spare)
+
     def released(self) -> list[int]:
         """Returns the segments that are no longer part of the log, according to the newest segment
         header."""
@@ -178,7 +187,11 @@ class SegmentStore:
             size = self._sizes.pop(number)
             self.bytes_on_disk -= size
             with contextlib.suppress(FileNotFoundError):
-                self._recycle(self.path(segment_name(number)), size)
+                path = self.path(segment_name(number))
+                if number <= self._retired_through:
+                    self._files.remove(path)
+                else:
+                    self._recycle(path, size)
 
     # Startup
 
@@ -236,10 +249,13 @@ class SegmentStore:
             and spare.size < capacity
             and self.bytes_on_disk + capacity > bytes_max
         ):
-            self._spare = None
-            self.bytes_on_disk -= spare.size
-            with contextlib.suppress(FileNotFoundError):
-                self._files.remove(spare.path)
+            self._remove_spare(spare)
+
+    def _remove_spare(self, spare: Spare) -> None:
+        self._spare = None
+        self.bytes_on_disk -= spare.size
+        with contextlib.suppress(FileNotFoundError):
+            self._files.remove(spare.path)
 
     def _wants_spare(self) -> bool:
         bytes_max = self._options.disk_bytes_max

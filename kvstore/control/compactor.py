@@ -34,14 +34,20 @@ The compactor flushes early after 10,000 entries, as soon as writes pause for a 
 continuous writes it does so at most once a minute, because each small table file has to be
 compacted later.
 
+A quiet log would keep deleted values forever. So once a day, the compactor retires the log's files,
+and ends a segment that has lasted since the day before. No follower holds the log for longer than
+HELD_DAYS_MAX.
+
 With a fixed bound on the log that is kept for a snapshot, a large partition under steady writes
 would never catch up. Without a bound, a slow receiver could fill the leader's disk.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
@@ -56,6 +62,10 @@ from kvstore.system.environment import Worker
 _LOG_PER_SNAPSHOT_BYTE: Final = 2
 """The bytes of log that are kept per byte of snapshot read. A snapshot can thus finish while the
 log grows up to this many times as fast as the snapshot is read."""
+DAY_S: Final = 86_400.0
+FIRST_RETIREMENT_S: Final = 600.0
+"""A node does not know how old its files are at a start, and may never run for a whole day."""
+HELD_DAYS_MAX: Final = 14
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +213,9 @@ class Compactor:
         # Counts of applied entries: at the last tick, and when the last compaction began.
         self._entries_seen = 0
         self._entries_flushed = 0
+        self._retire_at_s = host.monotonic_s() + FIRST_RETIREMENT_S
+        self._daily_active = deque([log.active_segment], maxlen=HELD_DAYS_MAX)
+        """The segment that was being written on each of the last days."""
 
     def tick(self) -> None:
         """Starts a compaction if one is due. Call this after the host's tick."""
@@ -216,6 +229,15 @@ class Compactor:
         active = self._log.active_segment
         if self._is_expedited or self._is_due(active):
             self._begin(active)
+        elif self._host.monotonic_s() >= self._retire_at_s:
+            self._retire_files(active)
+
+    def _retire_files(self, active: int) -> None:
+        self._is_busy, self._retire_at_s = True, self._host.monotonic_s() + DAY_S
+        is_old = active == self._daily_active[-1]
+        self._daily_active.append(active + is_old)
+        retire = partial(self._log.retire_files, ends_segment=is_old)
+        self._log_worker.submit(retire, self._on_released)
 
     def _is_due(self, active: int) -> bool:
         return self._policy.is_due(
@@ -289,6 +311,8 @@ class Compactor:
         lowest = policy.lowest_kept_for_lagging(
             active, snapshot_bytes, is_space_low=self._is_space_low
         )
+        if len(self._daily_active) == HELD_DAYS_MAX:
+            lowest = max(lowest, self._daily_active[0])
         return compact_through(durable, before_kept, log.last_index_before(lowest), peers)
 
     def _release(self) -> None:

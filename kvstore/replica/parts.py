@@ -116,7 +116,7 @@ class HostParts:
             *(self.proposer, reservations, self.pauses),
             *(self.sender, self.receiver, self.installer),
             *(self.pipeline, callbacks.loop, self.scrubber, self.expirer, histories),
-            IdleResultCleaner(shared, propose),
+            *(IdleResultCleaner(shared, propose, any_size=each) for each in (False, True)),
             *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
             *(self.merged_scans, self.prefetcher, self.range_reads, self.disk_waits, downtimes),
         ]

@@ -123,6 +123,7 @@ def test_the_numbers_of_operations_are_stable() -> None:
         "READ_ONLY": 21,
         "RENEW": 22,
         "TIME_OUT": 23,
+        "DROP_EXTRAS": 24,
     }
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, group_of
 from kvstore.commitlog.commit_log import CommitLogFailed
-from kvstore.control.compactor import CompactionPolicy
+from kvstore.control.compactor import DAY_S, CompactionPolicy
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
@@ -79,6 +79,40 @@ def test_a_long_load_keeps_few_segments(world: World) -> None:
     assert most <= 3
     assert all(member.commit_log.active_segment > 20 for member in world.members.values())
     assert all(member.commit_log.spares == 1 for member in world.members.values())
+
+
+def files_with(world: World, secret: bytes) -> list[str]:
+    return [
+        name
+        for member in world.members.values()
+        for name in member.files.list("log")
+        if secret in member.files.contents(f"log/{name}")
+    ]
+
+
+@pytest.mark.parametrize("is_one_down", [False, True])
+@pytest.mark.parametrize(("earlier_puts", "daily_puts"), [(0, 0), (200, 0), (200, 1), (200, 40)])
+def test_an_overwritten_value_leaves_every_file_of_the_log_within_three_weeks(
+    earlier_puts: int, daily_puts: int, is_one_down: bool
+) -> None:
+    policy = CompactionPolicy(lagging_segments=1000)  # as for a large snapshot
+    world = World(partitions=2, segment_bytes=SEGMENT_BYTES, compaction=policy)
+    world.until(world.serves)
+    if is_one_down:
+        world.crash(THREE)
+        world.tick(LONG_TICKS)
+    load(world, earlier_puts + 1)
+    for value in (b"secret" * 100, b""):
+        written = world.put(b"0", value)
+        world.until(lambda written=written: written.status is SectionStatus.OK)
+    assert files_with(world, b"secret")
+    for _day in range(21):
+        load(world, daily_puts)
+        world.true_s += DAY_S
+        world.tick(20)
+    assert files_with(world, b"secret") == []
+    world.start(ONE, (crashed := world.crash(ONE)).files, crashed.engine)
+    load(world, 2)
 
 
 def entries_to_replay(world: World) -> int:

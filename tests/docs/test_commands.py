@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,9 +17,9 @@ from kvstore import LocalCluster
 pytestmark = pytest.mark.process
 
 PAGES = Path(__file__).parents[2] / "docs"
-_BLOCK = re.compile(r"<!-- run -->\n```console\n(.*?)```", re.DOTALL)
+_BLOCK = re.compile(r"<!-- run -->\n *```console\n(.*?) *```", re.DOTALL)
 BLOCKS = [
-    pytest.param(block, id=f"{page.stem} {number}")
+    pytest.param(textwrap.dedent(block), id=f"{page.stem} {number}")
     for page in sorted(PAGES.rglob("*.md"))
     for number, block in enumerate(_BLOCK.findall(page.read_text()), 1)
 ]

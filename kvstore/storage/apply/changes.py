@@ -273,8 +273,9 @@ class PartitionChanges:
         """Applies an operation that only leaders propose, and that has no result."""
         if kind == OperationKind.EXPIRE:
             self._expire(key, _U64.unpack(argument)[0])
-        elif kind == OperationKind.DROP_RESULTS:
-            self._state.sessions.drop_large_results(Index(_U64.unpack(argument)[0]))
+        elif kind in (OperationKind.DROP_RESULTS, OperationKind.DROP_EXTRAS):
+            through, any_size = Index(_U64.unpack(argument)[0]), kind == OperationKind.DROP_EXTRAS
+            self._state.sessions.drop_results(through, any_size=any_size)
         elif kind == OperationKind.RAISE_FLOORS:
             self._raise_floors(decode_floors(argument))
         elif kind == OperationKind.READ_ONLY:

@@ -40,8 +40,9 @@ STEP_BYTES: Final = 64 << 20
 """The approximate limit on live data that one step rewrites."""
 SPARE_TIME_PAUSE_S: Final = 10.0
 """The minimum time before a step in spare time, counted from the last step."""
-FILE_AGE_S_MAX: Final = 29 * 86_400.0
-"""Older files are rewritten, so that even the smallest garbage is gone within 30 days."""
+FILE_AGE_S_MAX: Final = 24 * 86_400.0
+"""Older files are rewritten, so that even the smallest garbage is gone within 30 days. The other
+days are for the copies in histories and sessions to go, for a flush, and for the rewrites."""
 SHRUNK_S_MIN: Final = 15.0
 """A sweep begins only if the live data have stayed small for this long."""
 

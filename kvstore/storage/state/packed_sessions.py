@@ -15,8 +15,9 @@ from typing import Final
 
 from kvstore.codec.command import CLIENT_ID_BYTES
 
-_ROW: Final = Struct(f"<{CLIENT_ID_BYTES}sQQQ?")
-"""One stored result: client id, last index, lowest, sequence number, and whether it is large."""
+_ROW: Final = Struct(f"<{CLIENT_ID_BYTES}sQQQB")
+"""One stored result: client id, last index, lowest, sequence number, and 1 if it has extras or 2 if
+it is also large."""
 _ROW_BYTES: Final = _ROW.size
 
 
@@ -30,6 +31,8 @@ class Session:
     """The sequence numbers with a stored result, in the order in which they were applied."""
     large: tuple[int, ...]
     """The sequence numbers in `kept` whose results are large."""
+    detailed: tuple[int, ...]
+    """The sequence numbers in `kept` whose results have extras. They include `large`."""
 
     def __init__(
         self,
@@ -37,15 +40,17 @@ class Session:
         last_index: int = 0,
         kept: list[int] | None = None,
         large: tuple[int, ...] = (),
+        detailed: tuple[int, ...] = (),
     ) -> None:
         self.lowest = lowest
         self.last_index = last_index
         self.kept = [] if kept is None else kept
         self.large = large
+        self.detailed = detailed
 
     def copy(self) -> Session:
         """Returns a copy that later changes do not affect."""
-        return Session(self.lowest, self.last_index, list(self.kept), self.large)
+        return Session(self.lowest, self.last_index, list(self.kept), self.large, self.detailed)
 
 
 class PackedSessions:
@@ -102,12 +107,14 @@ class PackedSessions:
             self._last = None
         return session
 
-    def with_large_results(self, through: int) -> list[bytes]:
-        """Returns the clients that have a large result, and no write after the index `through`."""
-        if not any(self._rows[_ROW_BYTES - 1 :: _ROW_BYTES]):
+    def with_extras(self, through: int, *, any_size: bool) -> list[bytes]:
+        """Returns the clients that have no write after the index `through`, and a result with
+        extras that is large, or of `any_size`."""
+        least = 1 if any_size else 2
+        if max(self._rows[_ROW_BYTES - 1 :: _ROW_BYTES], default=0) < least:
             return []
         rows = _ROW.iter_unpack(self._rows)
-        return list(dict.fromkeys([row[0] for row in rows if row[4] and row[1] <= through]))
+        return list(dict.fromkeys([e[0] for e in rows if e[4] >= least and e[1] <= through]))
 
     def _look_up(self, client: bytes) -> tuple[bytes, int, int, Session | None]:
         if self._last is None or self._last[0] != client:
@@ -134,8 +141,9 @@ class PackedSessions:
         if start == end:
             return None
         rows = list(_ROW.iter_unpack(self._rows[start:end]))
-        large = tuple([row[3] for row in rows if row[4]])
-        return Session(rows[0][2], rows[0][1], [row[3] for row in rows], large)
+        large = tuple([row[3] for row in rows if row[4] == 2])
+        detailed = tuple([row[3] for row in rows if row[4]])
+        return Session(rows[0][2], rows[0][1], [row[3] for row in rows], large, detailed)
 
     def _last_index(self, offset: int) -> int:
         last_index: int = _ROW.unpack_from(self._rows, offset)[1]
@@ -145,7 +153,13 @@ class PackedSessions:
 def _pack(sessions: Sequence[tuple[bytes, Session]]) -> bytes:
     return b"".join(
         [
-            _ROW.pack(client, session.last_index, session.lowest, each, each in session.large)
+            _ROW.pack(
+                client,
+                session.last_index,
+                session.lowest,
+                each,
+                (each in session.detailed) + (each in session.large),
+            )
             for client, session in sessions
             for each in session.kept
         ]

@@ -13,9 +13,9 @@ restarted replica evicts the same sessions.
 No evicted session has written after the log index `forgotten_through`. That tells the first command
 of a new session from the retry of an evicted one (docs/internals/protocols.md, invariant E2).
 
-A leader can log an entry that replaces the large results of idle sessions with the error result
-FORGOTTEN (replica/old_results.py). The session itself remains, so a retried command is still
-not applied twice.
+A leader can log an entry that replaces those results of idle sessions that may contain values with
+the error result FORGOTTEN (replica/old_results.py). The session itself remains, so a retried
+command is still not applied twice.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
-from kvstore.codec.results import CommandOutcome, encode_refusal, is_large
+from kvstore.codec.results import CommandOutcome, encode_refusal, is_large, may_hold_values
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
@@ -163,32 +163,38 @@ class SessionTable:
         if session.kept:
             session.kept = self._drop(client, session.kept, session.lowest)
         session.kept.append(request_id.sequence)
-        if session.large:
-            session.large = tuple([each for each in session.large if each >= session.lowest])
-        if is_large(result):
-            session.large += (request_id.sequence,)
+        if session.detailed:
+            session.detailed = tuple([each for each in session.detailed if each >= session.lowest])
+            if session.large:
+                session.large = tuple([each for each in session.large if each >= session.lowest])
+        if may_hold_values(result):
+            _note_extras(session, request_id.sequence, result)
         self._recent[client] = session  # now the most recently written
         self._pending_puts[client, request_id.sequence] = (
             _VALUE.pack(index, session.lowest) + result
         )
 
-    def has_large_results(self, through: Index) -> bool:
-        """Whether any session that has not written after entry `through` stores a large result."""
-        return bool(self._packed.with_large_results(through)) or any(
-            each.large and each.last_index <= through for each in self._recent.values()
+    def has_results_to_drop(self, through: Index, *, any_size: bool = False) -> bool:
+        """Whether `drop_results` would change anything."""
+        return bool(self._packed.with_extras(through, any_size=any_size)) or any(
+            (each.detailed if any_size else each.large) and each.last_index <= through
+            for each in self._recent.values()
         )
 
-    def drop_large_results(self, through: Index) -> None:
-        """Drops the large results of the sessions that have not written after entry `through`."""
+    def drop_results(self, through: Index, *, any_size: bool) -> None:
+        """Drops the results with extras of the sessions that have not written after entry
+        `through`: the large ones, or those of `any_size`."""
         self._pack(0)
-        for client in self._packed.with_large_results(through):
+        for client in self._packed.with_extras(through, any_size=any_size):
             if (session := self._take(client)) is not None:
                 head = _VALUE.pack(session.last_index, session.lowest)
                 record = head + encode_refusal(CommandOutcome.FORGOTTEN, through)
-                for sequence in session.large:
+                dropped = session.detailed if any_size else session.large
+                for sequence in dropped:
                     # `_drop` may take the new record back.
                     self._pending_deletes.append((client, sequence))
                     self._pending_puts[client, sequence] = record
+                session.detailed = tuple([each for each in session.detailed if each not in dropped])
                 session.large = ()
                 self._packed.add(client, session)
 
@@ -260,11 +266,17 @@ class SessionTable:
                     session.lowest = max(session.lowest, lowest)
                     session.last_index = max(session.last_index, index)
                     session.kept.append(sequence)
-                if is_large(value[_VALUE.size :]):
-                    session.large += (sequence,)
+                if may_hold_values(result := value[_VALUE.size :]):
+                    _note_extras(session, sequence, result)
             more = page.more
             start = page.keys[-1] + b"\0" if page.keys else end
         self._packed = PackedSessions(sorted(sessions.items(), key=lambda each: each[1].last_index))
+
+
+def _note_extras(session: Session, sequence: int, result: bytes) -> None:
+    session.detailed += (sequence,)
+    if is_large(result):
+        session.large += (sequence,)
 
 
 _EMPTY_SESSION: Final = Session()

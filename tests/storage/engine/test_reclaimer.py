@@ -132,10 +132,10 @@ def test_a_deleted_range_is_compacted_in_bounded_steps(fake: FakeEngine) -> None
 
 
 @pytest.mark.parametrize("is_in_use", [False, True])
-def test_scattered_deletes_wait_until_their_files_are_a_month_old(
+def test_scattered_deletes_wait_until_their_files_are_weeks_old(
     fake: FakeEngine, is_in_use: bool
 ) -> None:
-    for day in range(28):
+    for day in range(23):
         if is_in_use or not day:
             fake.delete(range(day, 10 * ENTRIES, ENTRIES))
         fake.clock.run(DAY_S, step_s=DAY_S)
@@ -143,7 +143,7 @@ def test_scattered_deletes_wait_until_their_files_are_a_month_old(
     fake.clock.now_s = FILE_AGE_S_MAX
     fake.clock.run(500, step_s=5)
     assert 1 <= len(fake.compacted) <= 5, "old files take 1% of the time"
-    fake.clock.run(30 * DAY_S - fake.clock.now_s, step_s=600)
+    fake.clock.run(25 * DAY_S - fake.clock.now_s, step_s=600)
     assert fake.files_of_steps() == [[file] for file in range(100)]
 
 
@@ -342,7 +342,7 @@ def test_the_smallest_garbage_is_gone_after_a_month_of_restarts(tmp_path: Path) 
         batch.delete(key(1) + b"secret")
         engine.write(batch)
         engine.flush()
-    for days, is_gone in ((28, False), (30, True)):
+    for days, is_gone in ((23, False), (25, True)):
         for file in tmp_path.glob("*.sst"):
             os.utime(file, (0, time.time() - days * DAY_S))
         with closing(RocksEngine(str(tmp_path))) as engine:

@@ -63,8 +63,8 @@ def test_bytes_that_look_like_a_client_id_are_not_taken_for_one() -> None:
     packed.add(b"a" * 16, Session(1, 2, [1]))
     packed.add(b"b" * 16, Session(1, 7, [1]))
     assert packed.get(lookalike) is None
-    packed.add(lookalike, Session(3, 4, [4, 3], (3,)))
-    assert packed.pop(lookalike) == Session(3, 4, [4, 3], (3,))
+    packed.add(lookalike, Session(3, 4, [4, 3], (3,), (4, 3)))
+    assert packed.pop(lookalike) == Session(3, 4, [4, 3], (3,), (4, 3))
     assert len(packed) == 2
 
 
