@@ -17,6 +17,7 @@ from tests.drills.site import Site
 from tests.support.waiting import block_until
 
 FLASH_TTL_S = 2
+"""The TTL of the sessions that end during a drill."""
 _HOUR_S = 3600
 _FIELDS = 300
 """Enough for several pages."""
@@ -74,6 +75,8 @@ class Application:
         self._random = random
         self._numbers = count()
         self._token = 0
+        self.flashes_end_s = 0.0
+        """The Unix time by which the keys under `flash/` have ended."""
 
     @property
     def kv(self) -> Client:
@@ -121,6 +124,7 @@ class Application:
         owner = new_owner(self._random, is_named=False)
         self.kv.put_many({f"lock/{number}/{n}": owner for n in range(8)}, ttl=_HOUR_S)
         self.kv.put_many({f"flash/{number}/{n}": "soon gone" for n in range(8)}, ttl=FLASH_TTL_S)
+        self.flashes_end_s = time.time() + FLASH_TTL_S
         self.redis.publish(_CHANNEL, f"message {number}")
 
     def _step(self) -> None:

@@ -34,8 +34,8 @@ class Bank:
         with self._client(site) as kv:
             kv.put_many(dict.fromkeys(_ACCOUNTS, str(_BALANCE)))
 
-    def total(self, site: Site) -> int:
-        with self._client(site) as kv:
+    def total(self, site: Site, user: str = "app") -> int:
+        with self._client(site, user) as kv:
             return sum(map(int, kv.get_many(_ACCOUNTS).values()))
 
     @contextmanager
@@ -61,8 +61,8 @@ class Bank:
         for teller in tellers:
             teller.result()
 
-    def _client(self, site: Site) -> Client:
-        token = (self._shell.folder / "app.token").read_text().strip()
+    def _client(self, site: Site, user: str = "app") -> Client:
+        token = (self._shell.folder / f"{user}.token").read_text().strip()
         return Client(site.endpoints, tls=site.tls, token=token, timeout_s=TIMEOUT_S)
 
 

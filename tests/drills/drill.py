@@ -16,9 +16,9 @@ from pathlib import Path
 from random import Random
 
 from kvstore import Client
-from kvstore.cluster.errors import OUTDATED_COPY
+from kvstore.cluster.errors import LEFT_BEHIND, OUTDATED_COPY
 from tests.drills.application import Application, Connection
-from tests.drills.bank import Bank
+from tests.drills.bank import TOTAL, Bank
 from tests.drills.commands import TIMEOUT_S, Job, Shell
 from tests.drills.ledger import require_equal, require_one_of
 from tests.drills.site import Site
@@ -57,6 +57,10 @@ class Drill:
         self.mirror: Job | None = None
         self.main: Site
         self.standby: Site
+        self.keeps_sum = True
+        """False after a repair that may leave transactions applied in part."""
+        self._excused: dict[Path, int] = {}
+        """The length of each log in which a node was right to report outdated data."""
         self._covered: list[Covered] = []
         self._numbers = count()
         self._closing = ExitStack()
@@ -168,15 +172,37 @@ class Drill:
         beat = f"beat{next(self._numbers)}x"
         self.app.kv.put("beat", beat)
         if self.mirror is not None:
-            token, tls = self._token("standby"), self.standby.tls
-            with Client(self.standby.endpoints, tls=tls, token=token, timeout_s=TIMEOUT_S) as kv:
+            with self.client(self.standby, "standby") as kv:
                 self._await(lambda: kv.get("beat") == beat.encode(), "the standby is current")
+            self._await(self._standby_has_users, "the standby has the users, and no removed one")
         if self.backup is not None:
             self._await(lambda: "wrote a base" in self.backup.output or self._has_base(), "a base")
             self._await(lambda: self._has_recorded(beat), "the backup is current")
             self._await(self._has_recorded_users, "the backup has the users")
             self.end_coverage()
             self._covered.append(Covered(self.archive, time.time()))
+
+    def client(self, site: Site, user: str) -> Client:
+        return Client(site.endpoints, tls=site.tls, token=self._token(user), timeout_s=TIMEOUT_S)
+
+    def _standby_has_users(self) -> bool:
+        return self.standby.guests(self.shell) == self.ledger.users
+
+    def await_end_of_sessions(self) -> None:
+        """Waits until the TTLs of the short sessions have passed, in any backup too."""
+        block_until(lambda: time.time() > self.app.flashes_end_s + 1)
+
+    def ended_sessions(self, site: Site) -> set[bytes]:
+        """Returns the short sessions that `site` still has."""
+        with self.client(site, "ada") as kv:
+            return set(kv.scan_keys(prefix="flash/"))
+
+    def excuse_outdated_nodes(self) -> None:
+        """Notes that the reports of outdated data so far were right."""
+        self._excused = {log: log.stat().st_size for log in self._logs()}
+
+    def _logs(self) -> list[Path]:
+        return [*self.shell.folder.glob("site*/n*/*.log")]
 
     def _has_base(self) -> bool:
         return any((self.shell.folder / self.archive).glob("bases/*.backup"))
@@ -224,6 +250,10 @@ class Drill:
         self.verify_mirror()
         self.start_application(self.main)
         require_equal(self.app.read(), self.ledger.state, "at the end")
+        assert self.main.guests(self.shell) == self.ledger.users
+        for site in (self.main, self.standby):
+            assert self.bank.total(site, "ada") == TOTAL or not self.keeps_sum
+            self._await(lambda site=site: not self.ended_sessions(site), "the sessions have ended")
         self.app.stop()
         # On a fast host, all of the above takes less than one interval of the backup.
         self._await(lambda: self._listed_spans(self._covered[-1]), "the backup offers a time")
@@ -233,9 +263,11 @@ class Drill:
         self.main.cluster.kill_all()
         self.standby.cluster.kill_all()
         self._restore_a_listed_time()
-        logs = [*self.shell.folder.glob("site*/n*/*.log")]
-        assert logs
-        assert not [log for log in logs if OUTDATED_COPY in log.read_text()]
+        assert self._logs()
+        for log in self._logs():
+            text = log.read_bytes()[self._excused.get(log, 0) :].decode()
+            assert OUTDATED_COPY not in text, log
+            assert LEFT_BEHIND not in text, log
 
     def _listed_spans(self, covered: Covered) -> list[tuple[float, float]]:
         lines = self.shell.run(f"restore {covered.archive} --list --output json").out.splitlines()
@@ -257,7 +289,9 @@ class Drill:
         at = datetime.fromtimestamp(at_s, UTC).isoformat(" ", "milliseconds")
         spare, source = self.new_site(), f"{covered.archive} --at '{at}'"
         self.shell.run(f"restore {source} --users-only {spare.as_node}", token_file="")
+        self.await_end_of_sessions()
         self.shell.run(f"restore {source} {spare.flags}")
+        assert not self.ended_sessions(spare)
         entries = self.ledger.between(covered.start_s, at_s)
         with closing(Connection(self.shell, spare, "ada.token")) as restored:
             require_one_of(restored.read(), entries, f"restored to {at}")

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Set
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum, auto
 
-from tests.drills.application import FLASH_TTL_S
 from tests.drills.bank import TOTAL
 from tests.drills.drill import Drill
 from tests.drills.ledger import REDIS, UNREADABLE, State, require_equal
-from tests.support.waiting import block_until
 
 
 class Source(StrEnum):
@@ -71,13 +68,14 @@ def refill_empty_partitions(drill: Drill, loss: Loss) -> None:
         expected |= {key: state[key]} if key in state else {}
     require_equal(found, expected, "after the refill")
     assert UNREADABLE not in found.values()
+    drill.keeps_sum = False
     drill.ledger.continue_from(found, drill.ledger.users)
 
 
 def _restore(drill: Drill, loss: Loss, selection: str) -> State:
     """Runs `restore --replace`, which must revive no lock or ended session. Returns the keys."""
     shell, flags, backup = drill.shell, drill.main.flags, _backup_of(drill, loss.source)
-    block_until(lambda: time.time() > loss.time_s + FLASH_TTL_S + 1)
+    drill.await_end_of_sessions()
     traces = _traces(drill)
     drill.app.stop()
     if loss.source is Source.ARCHIVE and drill.backup is not None:
@@ -90,6 +88,7 @@ def _restore(drill: Drill, loss: Loss, selection: str) -> State:
     line = f"restore {backup} --replace {selection} --yes --token-file app.token {flags}"
     drill.interrupt(line)
     shell.run(line)
+    assert drill.ended_sessions(drill.main) <= traces
     drill.start_application(drill.main)
     assert _traces(drill) <= traces
     return drill.app.read()

@@ -6,6 +6,7 @@ import re
 import shutil
 import time
 from datetime import datetime
+from pathlib import Path
 
 from tests.drills.bank import TOTAL
 from tests.drills.commands import TIMEOUT_S
@@ -153,6 +154,63 @@ def roll_back(drill: Drill, source: Source) -> None:
     _protect_again(drill)
 
 
+def roll_back_unevenly(drill: Drill, *, is_written: bool) -> None:
+    """Two volumes are older than the third, and start first.
+
+    With `is_written`, a client changes one of their partitions before the third node starts.
+    """
+    drill.set_up(3)
+    site, shell, ledger = drill.main, drill.shell, drill.ledger
+    volumes, copies = site.cluster.data_dir, shell.folder / "copies"
+    newest, *older = drill.random.sample(site.nodes, 3)
+    _ordinary_day(drill)
+    site.kill()
+    for node in older:
+        shutil.copytree(volumes / node, copies / node)
+    site.cluster.up()
+    drill.change_users(site)
+    saved = _doomed_work(drill)
+    drill.stop_backup()
+    _stop_services(drill)
+    block_until(lambda: shell.start(f"scrub {site.flags}").wait().code == 0, within_s=TIMEOUT_S)
+    for node in (newest, *older):
+        site.cluster.stop(node)
+    for node in older:
+        shutil.rmtree(volumes / node)
+        (copies / node).rename(volumes / node)
+
+    for node in older:
+        site.cluster.start(node, wait=False)
+    block_until(lambda: shell.start(f"count {site.flags}").wait().code == 0, within_s=TIMEOUT_S)
+    if is_written:
+        shell.run(f"put late write {site.flags}")
+    site.cluster.start(newest, wait=False)
+    plan = shell.run(f"recover --rolled-back --yes --keep-tokens {site.flags}").out
+    drill.excuse_outdated_nodes()
+    drill.start_application(site)
+    assert site.guests(shell) == ledger.users
+    set_aside = re.search(rf"{newest} .* saves them as (\S+) ", plan)
+    assert bool(set_aside) == is_written, plan
+    if set_aside:
+        assert drill.app.kv.get("late") == b"write"
+        _require_set_aside(drill, next((volumes / newest).rglob(set_aside[1])), saved)
+        return_to_one_moment(drill, Loss(time.time(), Source.ARCHIVE, saved))
+    require_equal(drill.app.read(), saved, "after the recovery")
+    _protect_again(drill)
+
+
+def _require_set_aside(drill: Drill, file: Path, saved: State) -> None:
+    """Requires that `file` gives a spare cluster the `saved` keys of the written partition."""
+    spare, locate = drill.new_site(), drill.app.kv.locate
+    drill.shell.run(f"restore {file} --users-only {spare.as_node}", token_file="")
+    drill.shell.run(f"restore {file} {spare.flags}")
+    with drill.client(spare, "ada") as kv:
+        found = {key.decode(): record.value for key, record in kv.scan_records(prefix="app/")}
+    partition = locate("late").partition
+    keys = [key for key in saved if key.startswith("app/") and locate(key).partition == partition]
+    require_equal(found, {key: saved[key] for key in keys}, "in the copy that was set aside")
+
+
 def lose_all_nodes(drill: Drill, source: Source) -> None:
     """A new cluster of another shape gets the users and keys of a backup."""
     drill.set_up(1)
@@ -170,10 +228,12 @@ def lose_all_nodes(drill: Drill, source: Source) -> None:
     drill.main = site = drill.new_site(drill.random.choice((1, 1, 3)))
     backup = "nightly.backup" if source is Source.FILE else drill.archive
     shell.run(f"restore {backup} --users-only {site.as_node}", token_file="")
+    drill.await_end_of_sessions()
     line = f"restore {backup} --verify {site.flags}"
     first = drill.interrupt(line)
     if first is None or first.code != 0:
         shell.run(line if first is None else f"{line} --resume")
+    assert not drill.ended_sessions(site)
     drill.start_application(site)
     found = drill.app.read()
     if source is Source.FILE:
@@ -185,6 +245,7 @@ def lose_all_nodes(drill: Drill, source: Source) -> None:
     ledger.continue_from(found, ledger.users)
     drill.start_backup(site, in_new_directory=True)
     drill.start_mirror(overwrite=True, yes=True)
+    drill.await_copies()  # the mirror removes only the users that it has seen in both clusters
     drill.finish()
 
 
@@ -195,6 +256,7 @@ def _switch_over(drill: Drill, source: Site, target: Site, flags: str = "") -> N
         drill.shell.run(line)
     drill.start_application(target)
     require_equal(drill.app.read(), drill.ledger.state, "after the switchover")
+    assert target.guests(drill.shell) == drill.ledger.users
 
 
 def lose_site(drill: Drill, *, returns: bool) -> None:
@@ -219,10 +281,12 @@ def lose_site(drill: Drill, *, returns: bool) -> None:
         current_s = max(current_s, datetime.fromisoformat(promised[1]).timestamp())
     require_one_of(found, ledger.between(current_s), "after the promotion")
     assert drill.bank.total(standby) == TOTAL
-    ledger.continue_from(found, standby.guests(shell))
+    assert standby.guests(shell) == ledger.users
+    ledger.continue_from(found, ledger.users)
     drill.start_backup(standby, in_new_directory=True)
     drill.await_copies()
     drill.app.work()
+    drill.change_users(standby)
 
     if returns:
         drill.main.cluster.up()
@@ -232,7 +296,7 @@ def lose_site(drill: Drill, *, returns: bool) -> None:
         drill.copy_users(standby, drill.main)
     drill.end_coverage()
     _switch_over(drill, standby, drill.main, "--overwrite")
-    ledger.continue_from(ledger.state, drill.main.guests(shell))
+    ledger.continue_from(ledger.state, ledger.users)
     drill.start_backup(drill.main, in_new_directory=True)
     drill.start_mirror()
     drill.finish()
@@ -245,6 +309,7 @@ def rehearse(drill: Drill) -> None:
     drill.verify_mirror()
     drill.stop_mirror()
     drill.app.work()
+    drill.change_users(drill.main)
     drill.end_coverage()
     _switch_over(drill, drill.main, drill.standby)
     drill.app.work()
