@@ -24,6 +24,8 @@ from tests.process.keys import test_views
 from tests.process.security import test_permission_matrix
 
 ROOT = Path(__file__).parents[1]
+BOUNDS = {"min", "max"}
+"""Only BoundedIncrementRequest has these, because an older node would ignore them."""
 each_write = pytest.mark.parametrize("kind", WRITE_TYPES)
 
 
@@ -79,8 +81,13 @@ def test_the_rpc_has_the_same_arguments_and_result(kind):
     assert rpc.input_type.name == f"{kind.__name__}Request"
     assert rpc.output_type.name == f"{kind.__name__}Response"
     named = {"ttl" if each.name == "ttl_ms" else each.name for each in rpc.input_type.fields}
-    assert named == arguments_of(kind) | {"fence"}
+    assert named == (arguments_of(kind) - BOUNDS) | {"fence"}
     assert {result_name(kind), "receipt"} <= set(rpc.output_type.fields_by_name)
+
+
+def test_the_rpc_of_a_bounded_increment_adds_only_the_bounds():
+    plain, bounded = pb.IncrementRequest.DESCRIPTOR, pb.BoundedIncrementRequest.DESCRIPTOR
+    assert set(bounded.fields_by_name) == set(plain.fields_by_name) | BOUNDS
 
 
 @each_write

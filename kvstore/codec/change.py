@@ -14,6 +14,7 @@ operand             the remaining bytes; depends on the action
 | put | the value | replaces the value; without TTL, the key no longer expires |
 | delete | empty | removes the key |
 | increment | i64 by, i64 initial | adds to a decimal number; an absent key counts as `initial` |
+| bounded increment | i64 by, i64 initial, i64 bound | the same, unless the sum passes `bound` |
 | append | u32 size limit, bytes | appends to the value; an absent key counts as empty |
 | touch | empty | sets a new TTL; without TTL, the key no longer expires |
 
@@ -32,7 +33,7 @@ from enum import IntEnum, unique
 from struct import Struct, error
 from typing import Final, assert_never
 
-from kvstore.cluster.levels import BASE_LEVEL
+from kvstore.cluster.levels import BASE_LEVEL, FEATURES_0_16
 from kvstore.codec.byteslist import CodecError
 
 INTEGER_MIN: Final = -(1 << 63)
@@ -50,6 +51,7 @@ _U16: Final = Struct("<H")
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
 _INCREMENT: Final = Struct("<qq")
+_BOUNDED_INCREMENT: Final = Struct("<qqq")
 _RESULT: Final = Struct("<BqB")
 
 
@@ -62,6 +64,7 @@ class Action(IntEnum):
     INCREMENT = 3
     APPEND = 4
     TOUCH = 5
+    BOUNDED_INCREMENT = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +99,13 @@ ACTIONS: Final[dict[Action, ActionRules]] = {
     Action.TOUCH: ActionRules(
         reveals_value=False, frees_space=False, rewrites_value=True, is_relative=False
     ),
+    Action.BOUNDED_INCREMENT: ActionRules(
+        reveals_value=True,
+        frees_space=False,
+        rewrites_value=False,
+        is_relative=True,
+        level=FEATURES_0_16,
+    ),
 }
 """The rules of each action. A change whose action has no row here does not decode."""
 
@@ -124,7 +134,7 @@ class ChangeStatus(IntEnum):
     NOT_A_NUMBER = 2
     """The value to increment is not a decimal 64-bit integer."""
     OVERFLOW = 3
-    """The increment would overflow. `number` is the current value."""
+    """The increment would overflow, or pass its bound. `number` is the current value."""
     FENCED = 4
     """The partition has seen a later holder of the lock. `number` is that holder's token."""
     TOO_LARGE = 5
@@ -241,6 +251,11 @@ def encode_change(change: Mutation) -> bytes:
     return b"".join((_HEAD.pack(change.action, options), *parts, change.operand))
 
 
+def action_of(argument: bytes) -> Action:
+    """Returns the action of the valid encoded `Mutation` in `argument`."""
+    return _ACTION_OF[argument[0]]
+
+
 def needs_clock(argument: bytes) -> bool:
     """Returns whether the valid encoded `Mutation` in `argument` sets a TTL."""
     return bool(argument[1] & _TTL)
@@ -312,6 +327,8 @@ def _take(data: bytes, at: int, length: int) -> bytes:
 def _check_operand(action: Action, operand: bytes) -> None:
     if action is Action.INCREMENT:
         _INCREMENT.unpack(operand)
+    elif action is Action.BOUNDED_INCREMENT:
+        _BOUNDED_INCREMENT.unpack(operand)
     elif action is Action.APPEND:
         _U32.unpack_from(operand)
     elif action is not Action.PUT and operand:
@@ -327,6 +344,12 @@ def unpack_increment(operand: bytes) -> tuple[int, int]:
     """Decodes an increment's operand into the amount and the initial value of an absent key."""
     by, initial = _INCREMENT.unpack(operand)
     return by, initial
+
+
+def bounded_increment_operand(by: int, initial: int, bound: int) -> bytes:
+    """Encodes the operand of a bounded increment. `bound` is the lowest allowed sum if `by` is
+    negative, and otherwise the highest. All arguments are signed 64-bit integers."""
+    return _BOUNDED_INCREMENT.pack(by, initial, bound)
 
 
 def append_operand(value_bytes_max: int, suffix: bytes) -> bytes:
@@ -347,8 +370,8 @@ def apply_change(change: Mutation, value: bytes | None) -> tuple[ChangeResult, b
     action = change.action
     if action is Action.PUT:
         return _DONE, change.operand
-    if action is Action.INCREMENT:
-        return _apply_increment(*unpack_increment(change.operand), value)
+    if action is Action.INCREMENT or action is Action.BOUNDED_INCREMENT:
+        return _apply_increment(change, value)
     if action is Action.APPEND:
         bytes_max, suffix = unpack_append(change.operand)
         longer = suffix if value is None else value + suffix
@@ -368,13 +391,17 @@ def keeps_expiry(change: Mutation) -> bool:
     return change.keeps_ttl or (is_relative and change.ttl_ms is None)
 
 
-def _apply_increment(
-    by: int, initial: int, value: bytes | None
-) -> tuple[ChangeResult, bytes | None]:
+def _apply_increment(change: Mutation, value: bytes | None) -> tuple[ChangeResult, bytes | None]:
+    lowest, highest = INTEGER_MIN, INTEGER_MAX
+    if change.action is Action.INCREMENT:
+        by, initial = unpack_increment(change.operand)
+    else:
+        by, initial, bound = _BOUNDED_INCREMENT.unpack(change.operand)
+        lowest, highest = (bound, highest) if by < 0 else (lowest, bound)
     number = initial if value is None else _parse_integer(value)
     if number is None:
         return ChangeResult(ChangeStatus.NOT_A_NUMBER), value
-    if not INTEGER_MIN <= number + by <= INTEGER_MAX:
+    if not lowest <= number + by <= highest:
         return ChangeResult(ChangeStatus.OVERFLOW, number), value
     return ChangeResult(ChangeStatus.DONE, number + by), b"%d" % (number + by)
 

@@ -3,6 +3,7 @@ written from docs/internals/format-command.md, independently of the real state m
 
 from __future__ import annotations
 
+import struct
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -38,6 +39,7 @@ BYTES_MAX = 8 << 20
 
 Result = tuple[int, bytes | None]
 _NEEDS_KEY = (Action.DELETE, Action.TOUCH)
+INCREMENTS = (Action.INCREMENT, Action.BOUNDED_INCREMENT)
 
 
 class HistoryEntry(NamedTuple):
@@ -187,7 +189,7 @@ class FakeState:
             self.budget_bytes -= len(old.value)
         if self.budget_bytes < 0:
             return ChangeResult(ChangeStatus.BUSY)
-        if change.action is Action.INCREMENT:
+        if change.action in INCREMENTS:
             return _cannot_add(old, change)
         if change.action is Action.APPEND:
             bytes_max, suffix = unpack_append(change.operand)
@@ -197,8 +199,8 @@ class FakeState:
         return None
 
     def _sum(self, old: Record | None, change: Mutation) -> tuple[bytes, int]:
-        if change.action is Action.INCREMENT:
-            by, initial = unpack_increment(change.operand)
+        if change.action in INCREMENTS:
+            by, initial, _ = _increment_of(change)
             number = (initial if old is None else int(old.value)) + by
             return b"%d" % number, number
         value = (b"" if old is None else old.value) + unpack_append(change.operand)[1]
@@ -243,14 +245,22 @@ class FakeState:
         }[comparison.relation]
 
 
+def _increment_of(change: Mutation) -> tuple[int, int, range]:
+    """Returns the amount, the initial value and the allowed sums."""
+    if change.action is Action.INCREMENT:
+        return *unpack_increment(change.operand), range(INTEGER_MIN, INTEGER_MAX + 1)
+    by, initial, bound = struct.unpack("<qqq", change.operand)
+    return by, initial, range(bound, INTEGER_MAX + 1) if by < 0 else range(INTEGER_MIN, bound + 1)
+
+
 def _cannot_add(old: Record | None, change: Mutation) -> ChangeResult | None:
-    by, initial = unpack_increment(change.operand)
+    by, initial, sums = _increment_of(change)
     current = initial
     if old is not None:
         digits = old.value.removeprefix(b"-")
         if not digits.isdigit() or not INTEGER_MIN <= int(old.value) <= INTEGER_MAX:
             return ChangeResult(ChangeStatus.NOT_A_NUMBER)
         current = int(old.value)
-    if not INTEGER_MIN <= current + by <= INTEGER_MAX:
+    if current + by not in sums:
         return ChangeResult(ChangeStatus.OVERFLOW, current)
     return None

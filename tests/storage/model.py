@@ -6,6 +6,7 @@ exactly those, so the model has no way to refuse a prepared part.
 
 from __future__ import annotations
 
+import struct
 from copy import copy
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -15,9 +16,9 @@ from kvstore.codec.change import (
     ChangeStatus,
     Mutation,
     append_operand,
+    bounded_increment_operand,
     increment_operand,
     unpack_append,
-    unpack_increment,
 )
 from kvstore.codec.record import Record
 from kvstore.codec.steps import StepStatus
@@ -30,6 +31,12 @@ OPERANDS = {
     Action.INCREMENT: [increment_operand(-3, 0), increment_operand(1, 0)],
     Action.APPEND: [append_operand(6, b"12")],
     Action.TOUCH: [b""],
+    Action.BOUNDED_INCREMENT: [
+        bounded_increment_operand(-1, 2, 0),
+        bounded_increment_operand(-2, 0, -10),
+        bounded_increment_operand(1, 0, 1),
+        bounded_increment_operand(1, 0, 3),
+    ],
 }
 """For each action, the operands that tests draw from."""
 
@@ -263,11 +270,14 @@ class Partition:
                 self._make(None, None, 0, change.fence)
                 return ChangeStatus.ABSENT
             value = None if action is Action.DELETE else old.value
-        elif action is Action.INCREMENT:
-            by, initial = unpack_increment(change.operand)
+        elif action in (Action.INCREMENT, Action.BOUNDED_INCREMENT):
+            by, initial, *bound = struct.unpack(f"<{len(change.operand) // 8}q", change.operand)
             if old and not old.value.removeprefix(b"-").isdigit():
                 return ChangeStatus.NOT_A_NUMBER
-            value = b"%d" % ((int(old.value) if old else initial) + by)
+            total = (int(old.value) if old else initial) + by
+            if bound and (total < bound[0] if by < 0 else total > bound[0]):
+                return ChangeStatus.OVERFLOW
+            value = b"%d" % total
         elif action is Action.APPEND:
             bytes_max, suffix = unpack_append(change.operand)
             value = (old.value if old else b"") + suffix

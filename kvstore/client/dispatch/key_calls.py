@@ -31,8 +31,8 @@ class KeyDispatcher(Protocol):
 
     cluster: ClusterView
 
-    async def refresh(self, deadline_s: float) -> None:
-        """Fetches the newest cluster map."""
+    async def refresh(self, deadline_s: float, level: int = 0) -> None:
+        """Fetches the newest cluster map, and waits briefly if it lacks the feature `level`."""
 
     def partition_of(self, key: bytes) -> PartitionId:
         """Returns the partition of `key`."""

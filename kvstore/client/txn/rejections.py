@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from kvstore.client.txn.parts import TxnPart, TxnParts
 from kvstore.client.txn.two_phase import changed_key_error
-from kvstore.codec.change import ChangeStatus, Mutation, apply_change
+from kvstore.codec.change import Action, ChangeStatus, Mutation, action_of, apply_change
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import Comparison, Relation, Subject, change_of, number_operand
@@ -25,6 +25,26 @@ def let_conditions_decide(parts: TxnParts) -> None:
     conditional = [partition for partition in parts if _has_condition(parts[partition])]
     if conditional and not any(part.comes_last for part in parts.values()):
         parts[max(conditional)].comes_last = True
+
+
+def let_counters_decide(parts: TxnParts) -> None:
+    """Makes a partition with a bounded increment the primary, unless one is chosen already.
+
+    The primary locks nothing, so transactions that share only that counter do not conflict. A
+    counter that the transaction has read conflicts anyway.
+    """
+    counting = [partition for partition in parts if _has_unread_counter(parts[partition])]
+    if counting and not any(part.comes_last for part in parts.values()):
+        parts[max(counting)].comes_last = True
+
+
+def _has_unread_counter(part: TxnPart) -> bool:
+    counters = {
+        key
+        for kind, key, argument in zip(part.kinds, part.keys, part.arguments, strict=True)
+        if kind == OperationKind.CHANGE and action_of(argument) is Action.BOUNDED_INCREMENT
+    }
+    return bool(counters and counters.difference(each.key for each in part.comparisons))
 
 
 def _has_condition(part: TxnPart) -> bool:

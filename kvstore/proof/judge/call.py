@@ -95,6 +95,7 @@ class RefusalReason(StrEnum):
     CONDITION = "condition"
     NOT_A_NUMBER = "not-a-number"
     FENCED = "fenced"
+    BOUND = "bound"
 
 
 @dataclass(slots=True)
@@ -120,6 +121,10 @@ class KeyAccess:
     has_ttl: bool | None = None
     left_s: float | None = None
     """The remaining TTL that was read."""
+    min: int | None = None
+    """The number below which an increment may not lower the key."""
+    max: int | None = None
+    """The number above which an increment may not raise the key."""
 
 
 @dataclass(slots=True)
@@ -274,7 +279,9 @@ _ACCESS_READERS: Final[_FieldParsers] = {
     "if_revision": fields.integer,
     "if_value": _parse_bytes,
     "revision": fields.integer,
-    "result": fields.integer,
+    "result": fields.signed_integer,
+    "min": fields.signed_integer,
+    "max": fields.signed_integer,
     "version": fields.integer,
     "create_revision": fields.integer,
     "has_ttl": fields.boolean,

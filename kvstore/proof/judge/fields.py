@@ -39,6 +39,14 @@ def integer(record: JsonObject, name: str) -> int:
     return value
 
 
+def signed_integer(record: JsonObject, name: str) -> int:
+    """Returns the field as an integer, which may be negative."""
+    value = record.get(name)
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise field_error(record, name, "a whole number")
+    return value
+
+
 def optional(read: Callable[[JsonObject, str], T], record: JsonObject, name: str) -> T | None:
     """Parses the field `name` with `read`, or returns None if the field is null or missing."""
     return None if record.get(name) is None else read(record, name)

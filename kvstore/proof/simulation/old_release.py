@@ -11,8 +11,11 @@ from collections.abc import Iterator
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.messages import AppendRequest, EntryKind
-from kvstore.codec.command import OPERATIONS, decode_command
+from kvstore.codec.change import ACTIONS, Action, action_of
+from kvstore.codec.command import OPERATIONS, Command, OperationKind, decode_command
 from kvstore.codec.peer.scrub import is_mark
+from kvstore.codec.steps import decode_commit, decode_prepare
+from kvstore.codec.transaction import decode_transaction
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.peer import decode_peer_batch
@@ -55,6 +58,32 @@ def _unknown_at_level(message: pb.Round, level: int) -> Iterator[str]:
         if group != META_GROUP and isinstance(decoded, AppendRequest):
             for entry in decoded.entries:
                 if entry.kind is EntryKind.NORMAL and entry.data and not is_mark(entry):
-                    for kind in sorted(set(decode_command(entry.data).kinds)):
-                        if OPERATIONS[kind].level > level:
-                            yield f"an operation of kind {kind}"
+                    yield from _unknown_in_command(decode_command(entry.data), level)
+
+
+def _unknown_in_command(command: Command, level: int) -> Iterator[str]:
+    for kind, argument in zip(command.kinds, command.arguments, strict=True):
+        if OPERATIONS[kind].level > level:
+            yield f"an operation of kind {kind}"
+        for action in _actions_of(kind, argument):
+            if ACTIONS[action].level > level:
+                yield f"a change with action {action.value}"
+
+
+def _actions_of(kind: int, argument: bytes) -> Iterator[Action]:
+    """Yields the actions of the changes in an operation, also of those inside a transaction."""
+    match kind:
+        case OperationKind.CHANGE:
+            yield action_of(argument)
+            return
+        case OperationKind.TRANSACTION:
+            transaction = decode_transaction(argument)
+        case OperationKind.PREPARE:
+            transaction = decode_prepare(argument).transaction
+        case OperationKind.COMMIT:
+            transaction = decode_commit(argument).transaction
+        case _:
+            return
+    for branch in (transaction.then, transaction.otherwise):
+        for operation in zip(branch.kinds, branch.arguments, strict=True):
+            yield from _actions_of(*operation)

@@ -87,6 +87,8 @@ class PlainCalls:
             return self._quota.run_once(self._write, request, context)
         return self._write(request, time_left_s(context))
 
+    bounded_increment = put
+
     async def _write(self, request: Any, timeout_s: float) -> Any:
         plain, arguments = write_of(request)
         write = getattr(self._caller_client(), plain.name)

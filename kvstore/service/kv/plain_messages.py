@@ -21,6 +21,7 @@ from kvstore.operations import (
     Compare,
     DeleteResult,
     Get,
+    Increment,
     Operation,
     OperationResult,
     PutResult,
@@ -67,7 +68,7 @@ _BY_KIND: Final = {
 }
 _BY_REQUEST: Final = {
     getattr(pb, f"{kind.__name__}Request"): each for kind, each in _BY_KIND.items()
-}
+} | {pb.BoundedIncrementRequest: _BY_KIND[Increment]}
 _STALENESS_MS_MAX: Final = int(STALENESS_S_MAX * 1000)
 _RELATIONS: Final = {
     pb.Comparison.RELATION_EQUAL: "==",

@@ -94,6 +94,19 @@ def test_a_touch_of_a_missing_key_is_exit_code_1(kvstore: Command) -> None:
     assert "no" in kvstore("--output", "table", "touch", "absent", "--no-ttl").out.decode()
 
 
+def test_an_increment_stops_at_its_bound_with_exit_code_5(kvstore: Command) -> None:
+    assert stdout(kvstore, "increment", "k", "--by", "-2", "--min", "-2") == b"-2\n"
+    for arguments in (
+        ("increment", "k", "--by", "-1", "--min", "-2"),
+        ("increment", "k", "--by", "3", "--max", "0"),
+        ("txn", "--then", "increment k --by -1 --min -2"),
+    ):
+        finished = kvstore(*arguments)
+        assert finished.code == 5
+        assert "the number is -2, and the sum would pass its bound" in error_line(finished)
+    assert stdout(kvstore, "increment", "k", "--by", "2", "--max", "0") == b"0\n"
+
+
 def test_increments_print_the_sum(kvstore: Command) -> None:
     assert stdout(kvstore, "increment", "k") == b"1\n"
     assert stdout(kvstore, "increment", "k", "--by", "-5") == b"-4\n"

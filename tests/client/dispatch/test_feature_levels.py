@@ -1,5 +1,6 @@
 """The client sends no write that the cluster's feature level does not allow."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -17,6 +18,7 @@ def touch_is_new(monkeypatch):
     monkeypatch.setitem(ACTIONS, Action.TOUCH, replace(ACTIONS[Action.TOUCH], level=NEXT_LEVEL))
     for module in ("async_client", "txn.state"):
         monkeypatch.setattr(f"kvstore.client.{module}.LEVEL", NEXT_LEVEL)
+    monkeypatch.setattr("kvstore.client.dispatch.dispatcher._LEVEL_WAIT_S", 0)
 
 
 async def in_run(kv):
@@ -66,3 +68,14 @@ async def test_a_client_refuses_a_cluster_below_the_base_level_and_says_what_to_
         assert cluster.calls == 0
         cluster.level = BASE_LEVEL
         await kv.put("k", "v")
+
+
+async def test_a_call_waits_for_a_level_that_is_about_to_rise(cluster):
+    """A new cluster is founded at the base level."""
+    cluster.level = BASE_LEVEL
+    async with AsyncClient(cluster.endpoints) as kv:
+        await kv.put("k", "1")
+        debit = asyncio.create_task(kv.increment("k", -1, min=0))
+        assert not (await asyncio.wait([debit], timeout=0.2))[0]
+        cluster.level, cluster.epoch = LEVEL, cluster.epoch + 1
+        assert await debit == 0

@@ -61,6 +61,7 @@ KEYS: Final[dict[str, tuple[dict[str, Any], frozenset[str]]]] = {
     "Put": ({"key": KEY, "value": b"1"}, WRITES),
     "Delete": ({"key": b"app/none"}, WRITES),
     "Increment": ({"key": b"app/n"}, READS & WRITES),
+    "BoundedIncrement": ({"key": b"app/n", "max": 10**9}, READS & WRITES),
     "Append": ({"key": b"app/a", "suffix": b"x"}, WRITES),
     "Touch": ({"key": KEY}, WRITES),
     "Ttl": ({"key": KEY}, READS),

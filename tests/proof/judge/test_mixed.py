@@ -126,6 +126,28 @@ def test_all_kinds_of_writes_on_one_key_are_explained(story: HistoryBuilder) -> 
     assert story.finding() == ""
 
 
+@pytest.mark.parametrize(
+    ("by", "bounds", "is_allowed"),
+    [
+        (-3, {"min": -2}, True),
+        (-3, {"min": -1}, False),
+        (-3, {"max": -5}, True),
+        (3, {"max": 4}, True),
+        (3, {"max": 3}, False),
+        (3, {"min": 9}, True),
+    ],
+)
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_an_increment_is_refused_exactly_if_it_would_pass_its_bound(
+    story: HistoryBuilder, by, bounds, is_allowed, is_applied
+) -> None:
+    increment = KeyAccess(AccessAction.INCREMENT, A, b"%d" % by, **bounds)
+    story.call(2, 3, increment, refusal=None if is_applied else RefusalReason.BOUND)
+    if is_applied:
+        story.change(A, b"%d" % (1 + by))
+    assert (story.finding() == "") == (is_applied == is_allowed)
+
+
 def test_an_acknowledged_write_without_a_change_is_found(story: HistoryBuilder) -> None:
     story.call(2, 3, put(A, b"02"))
     assert 'no state of "a"' in story.finding()

@@ -26,6 +26,7 @@ REQUESTS: dict[str, tuple[Any, Any]] = {
     "Put": (pb.PutRequest, pb.PutResponse),
     "Delete": (pb.DeleteRequest, pb.DeleteResponse),
     "Increment": (pb.IncrementRequest, pb.IncrementResponse),
+    "BoundedIncrement": (pb.BoundedIncrementRequest, pb.IncrementResponse),
     "Append": (pb.AppendRequest, pb.AppendResponse),
     "Touch": (pb.TouchRequest, pb.TouchResponse),
     "Ttl": (pb.TtlRequest, pb.TtlResponse),
@@ -108,6 +109,22 @@ async def test_increment_append_and_touch_apply_and_return_their_results(
     assert (await plain("Touch", key=b"a")).touched is True
     assert (await plain("Get", key=b"a")).record.expiry_ms == 0
     assert (await plain("Touch", key=b"absent")).touched is False
+
+
+async def test_a_bounded_increment_stops_at_its_bound(plain: PlainClient) -> None:
+    debit = {"key": b"{t}n", "by": -2, "initial": 5, "min": 0}
+    assert (await plain("BoundedIncrement", **debit)).number == 3
+    done = await plain("Transaction", then=[{"bounded_increment": debit}])
+    assert done.results[0].increment.number == 1
+    for name, fields in (
+        ("BoundedIncrement", debit),
+        ("BoundedIncrement", {"key": b"{t}n", "max": 1}),
+        ("Transaction", {"then": [{"put": {"key": b"{t}order"}}, {"bounded_increment": debit}]}),
+    ):
+        code, _, trailers = await plain.refused(name, **fields)
+        assert code == grpc.StatusCode.OUT_OF_RANGE
+        assert (trailers["kvstore-reason"], trailers["kvstore-number"]) == ("overflow", "1")
+    assert not (await plain("Get", key=b"{t}order")).HasField("record")
 
 
 async def test_ttl_returns_the_remaining_ttl_of_a_key(plain: PlainClient) -> None:

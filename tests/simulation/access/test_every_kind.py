@@ -12,7 +12,14 @@ import pytest
 
 from kvstore.codec import steps
 from kvstore.codec.byteslist import encode_list
-from kvstore.codec.change import Action, Mutation, append_operand, encode_change, increment_operand
+from kvstore.codec.change import (
+    Action,
+    Mutation,
+    append_operand,
+    bounded_increment_operand,
+    encode_change,
+    increment_operand,
+)
 from kvstore.codec.command import OPERATIONS, OperationKind, Origin, encode_command
 from kvstore.codec.read_level import encode_level_read, with_bound
 from kvstore.codec.scan import Scan, encode_scan
@@ -65,6 +72,7 @@ ACTIONS: dict[Action, tuple[bytes, set[str]]] = {
     Action.INCREMENT: (increment_operand(1, 0), READERS & WRITERS),
     Action.APPEND: (append_operand(100, b"1"), WRITERS),
     Action.TOUCH: (b"", WRITERS),
+    Action.BOUNDED_INCREMENT: (bounded_increment_operand(1, 0, 10**9), READERS & WRITERS),
 }
 K = OperationKind
 WRITES: dict[str, tuple[OperationKind, bytes, set[str]]] = {

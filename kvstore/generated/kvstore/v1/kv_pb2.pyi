@@ -296,6 +296,26 @@ class IncrementRequest(_message.Message):
     keep_ttl: bool
     def __init__(self, key: _Optional[bytes] = ..., by: _Optional[int] = ..., initial: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., keep_ttl: bool = ...) -> None: ...
 
+class BoundedIncrementRequest(_message.Message):
+    __slots__ = ("key", "by", "initial", "ttl_ms", "fence", "keep_ttl", "min", "max")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    INITIAL_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    FENCE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+    MIN_FIELD_NUMBER: _ClassVar[int]
+    MAX_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    by: int
+    initial: int
+    ttl_ms: int
+    fence: Fence
+    keep_ttl: bool
+    min: int
+    max: int
+    def __init__(self, key: _Optional[bytes] = ..., by: _Optional[int] = ..., initial: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., fence: _Optional[_Union[Fence, _Mapping]] = ..., keep_ttl: bool = ..., min: _Optional[int] = ..., max: _Optional[int] = ...) -> None: ...
+
 class IncrementResponse(_message.Message):
     __slots__ = ("number", "receipt")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
@@ -426,20 +446,22 @@ class Comparison(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., subject: _Optional[_Union[Comparison.Subject, str]] = ..., relation: _Optional[_Union[Comparison.Relation, str]] = ..., value: _Optional[bytes] = ..., number: _Optional[int] = ...) -> None: ...
 
 class Operation(_message.Message):
-    __slots__ = ("put", "delete", "get", "increment", "append", "touch")
+    __slots__ = ("put", "delete", "get", "increment", "append", "touch", "bounded_increment")
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
     GET_FIELD_NUMBER: _ClassVar[int]
     INCREMENT_FIELD_NUMBER: _ClassVar[int]
     APPEND_FIELD_NUMBER: _ClassVar[int]
     TOUCH_FIELD_NUMBER: _ClassVar[int]
+    BOUNDED_INCREMENT_FIELD_NUMBER: _ClassVar[int]
     put: PutRequest
     delete: DeleteRequest
     get: GetRequest
     increment: IncrementRequest
     append: AppendRequest
     touch: TouchRequest
-    def __init__(self, put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., increment: _Optional[_Union[IncrementRequest, _Mapping]] = ..., append: _Optional[_Union[AppendRequest, _Mapping]] = ..., touch: _Optional[_Union[TouchRequest, _Mapping]] = ...) -> None: ...
+    bounded_increment: BoundedIncrementRequest
+    def __init__(self, put: _Optional[_Union[PutRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRequest, _Mapping]] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ..., increment: _Optional[_Union[IncrementRequest, _Mapping]] = ..., append: _Optional[_Union[AppendRequest, _Mapping]] = ..., touch: _Optional[_Union[TouchRequest, _Mapping]] = ..., bounded_increment: _Optional[_Union[BoundedIncrementRequest, _Mapping]] = ...) -> None: ...
 
 class OperationResult(_message.Message):
     __slots__ = ("put", "delete", "get", "increment", "append", "touch")

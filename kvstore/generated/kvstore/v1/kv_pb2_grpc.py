@@ -59,6 +59,11 @@ class KVStub(object):
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.IncrementRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_kv__pb2.IncrementResponse.FromString,
                 _registered_method=True)
+        self.BoundedIncrement = channel.unary_unary(
+                '/kvstore.v1.KV/BoundedIncrement',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.BoundedIncrementRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.IncrementResponse.FromString,
+                _registered_method=True)
         self.Append = channel.unary_unary(
                 '/kvstore.v1.KV/Append',
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.AppendRequest.SerializeToString,
@@ -146,6 +151,14 @@ class KVServicer(object):
 
     def Increment(self, request, context):
         """Adds to the number stored under a key.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BoundedIncrement(self, request, context):
+        """Adds to the number stored under a key, unless the sum would pass a bound. It then fails with
+        OUT_OF_RANGE and the reason "overflow".
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -256,6 +269,11 @@ def add_KVServicer_to_server(servicer, server):
             'Increment': grpc.unary_unary_rpc_method_handler(
                     servicer.Increment,
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.IncrementRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.IncrementResponse.SerializeToString,
+            ),
+            'BoundedIncrement': grpc.unary_unary_rpc_method_handler(
+                    servicer.BoundedIncrement,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.BoundedIncrementRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_kv__pb2.IncrementResponse.SerializeToString,
             ),
             'Append': grpc.unary_unary_rpc_method_handler(
@@ -443,6 +461,33 @@ class KV(object):
             target,
             '/kvstore.v1.KV/Increment',
             kvstore_dot_v1_dot_kv__pb2.IncrementRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.IncrementResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BoundedIncrement(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.KV/BoundedIncrement',
+            kvstore_dot_v1_dot_kv__pb2.BoundedIncrementRequest.SerializeToString,
             kvstore_dot_v1_dot_kv__pb2.IncrementResponse.FromString,
             options,
             channel_credentials,

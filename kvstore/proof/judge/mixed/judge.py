@@ -171,7 +171,7 @@ class _MixedJudge:
     def _check_refused_or_stale(self, operation: Operation, call: MixedCall) -> None:
         """Checks that some state in the allowed period explains a refusal or a stale read."""
         start_ns, end_ns = operation.invoked_ns, operation.returned_ns or inf
-        if call.refusal in (RefusalReason.CONDITION, RefusalReason.NOT_A_NUMBER):
+        if call.refusal not in (None, RefusalReason.FENCED):
             check_any_matches(
                 reads_of(operation, call, self._writes), start_ns, end_ns, "during the call"
             )

@@ -64,6 +64,9 @@ def replay(accesses: Sequence[KeyAccess], record: ModelRecord) -> ReplayResult:
         elif access.action is AccessAction.INCREMENT and counter_value(value) is None:
             replayed.refusal = RefusalReason.NOT_A_NUMBER
             break
+        elif access.action is AccessAction.INCREMENT and _passes_bound(access, value):
+            replayed.refusal = RefusalReason.BOUND
+            break
         elif access.action is not AccessAction.COMPARE:
             after, result = _write(access, value)
             replayed.results_match &= access.result in (None, result)
@@ -89,6 +92,13 @@ def _shows(read: KeyAccess, record: ModelRecord) -> bool:
         (read.create_revision, record.create_revision),
     )
     return all(seen is None or actual in (seen, _NEW_REVISION) for seen, actual in numbers)
+
+
+def _passes_bound(increment: KeyAccess, value: bytes | None) -> bool:
+    by = counter_value(increment.value) or 0
+    total = (counter_value(value) or 0) + by
+    is_too_low = by < 0 and increment.min is not None and total < increment.min
+    return is_too_low or (by > 0 and increment.max is not None and total > increment.max)
 
 
 def _ttl_after(write: KeyAccess, record: ModelRecord) -> float | None:
@@ -117,4 +127,4 @@ def counter_value(value: bytes | None) -> int | None:
     """Returns the value as a counter: 0 if the key is absent, None if it is not a number."""
     if value is None:
         return 0
-    return int(value) if value.isdigit() else None
+    return int(value) if value.removeprefix(b"-").isdigit() else None

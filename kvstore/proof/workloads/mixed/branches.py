@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
-from kvstore.errors import ConditionFailed, Fenced, KVStoreError, NotANumber
+from kvstore.errors import ConditionFailed, CounterOverflow, Fenced, KVStoreError, NotANumber
 from kvstore.operations import Compare, Get, OperationResult, TransactionResult
 from kvstore.operations.transaction import RelationName
 from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall
@@ -54,7 +54,7 @@ async def _run_one_of_two(actor: Actor, call: MixedCall) -> None:
         compare = _comparison(actor, guard, "!=" if is_negated else "==")
         try:
             done = await _send(actor, [compare], branches[:: -1 if is_negated else 1], call.fence)
-        except (ConditionFailed, NotANumber, Fenced) as problem:
+        except (ConditionFailed, CounterOverflow, NotANumber, Fenced) as problem:
             if isinstance(problem, Fenced) and other.writes:  # either branch may have run
                 del call.accesses[0]
             other.accesses = []

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
 
@@ -11,6 +11,7 @@ from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.errors import (
     ConditionFailed,
+    CounterOverflow,
     Fenced,
     InvalidArgument,
     KVStoreError,
@@ -39,6 +40,11 @@ _ERRORS: Final[dict[Code, type[KVStoreError]]] = {
     Code.INVALID_ARGUMENT: InvalidArgument,
     Code.ABORTED: ScanExpired,
 }
+_ERRORS_WITH_NUMBER: Final[dict[str, Callable[[str, int], KVStoreError]]] = {
+    "condition-failed": ConditionFailed,
+    "fenced": Fenced,
+    "overflow": CounterOverflow,
+}
 _RELATIONS: Final = {"==": "EQUAL", "!=": "NOT_EQUAL", "<": "LESS", ">": "GREATER"}
 
 
@@ -57,7 +63,8 @@ class GrpcCaller:
         """Makes the call `name`, and notes its receipts. Raises KVStoreError."""
         dispatcher, deadline_s = await self._client._core.begin(None)
         address = self._random.choice([each.address for each in dispatcher.cluster.nodes.values()])
-        request, response_type = getattr(pb, f"{name}Request"), getattr(pb, f"{name}Response")
+        request = getattr(pb, f"{name}Request")
+        response_type = getattr(pb, f"{name.removeprefix('Bounded')}Response")
         timeout_s = max(0.001, deadline_s - dispatcher.loop.time())
         try:
             response = await dispatcher.cluster.connections.to(address).call(
@@ -74,7 +81,7 @@ class GrpcCaller:
 
     async def write(self, access: KeyAccess, fence: Fence | None) -> OperationResult:
         """Makes the write `access`, and returns what the Python client would."""
-        name = access.action.value.title()
+        name = _name_of(access).title().replace("_", "")
         return _result_of(access, await self.call(name, **_fields_of(access), fence=_fence(fence)))
 
     async def transaction(
@@ -88,8 +95,8 @@ class GrpcCaller:
         response = await self.call(
             "Transaction",
             compare=[_comparison(each) for each in compare],
-            then=[{each.action.value: _fields_of(each)} for each in then],
-            otherwise=[{each.action.value: _fields_of(each)} for each in otherwise],
+            then=[{_name_of(each): _fields_of(each)} for each in then],
+            otherwise=[{_name_of(each): _fields_of(each)} for each in otherwise],
             fence=_fence(fence),
         )
         pairs = zip(then if response.succeeded else otherwise, response.results, strict=True)
@@ -103,6 +110,12 @@ def record_from(message: pb.Record) -> Record | None:
     return Record(message.value, *numbers) if message.key else None
 
 
+def _name_of(access: KeyAccess) -> str:
+    """Returns the field of the message `Operation` that carries `access`."""
+    has_bound = access.min is not None or access.max is not None
+    return "bounded_increment" if has_bound else access.action.value
+
+
 def _fields_of(access: KeyAccess) -> dict[str, Any]:
     fields: dict[str, Any] = {
         "key": access.key,
@@ -110,6 +123,8 @@ def _fields_of(access: KeyAccess) -> dict[str, Any]:
         "keep_ttl": access.keep_ttl,
         "if_revision": access.if_revision,
         "if_value": access.if_value,
+        "min": access.min,
+        "max": access.max,
     }
     if access.action is AccessAction.INCREMENT:
         fields["by"] = int(access.value or 0)
@@ -144,10 +159,8 @@ def _error_of(call: str, failure: CallFailed) -> KVStoreError:
     if trailers.get(OUTCOME_KEY) != Outcome.DEFINITE.value:
         return OutcomeUnknown(message)
     match trailers.get(REASON_KEY):
-        case "condition-failed":
-            return ConditionFailed(message, int(trailers[NUMBER_KEY]))
-        case "fenced":
-            return Fenced(message, int(trailers[NUMBER_KEY]))
+        case str(reason) if reason in _ERRORS_WITH_NUMBER:
+            return _ERRORS_WITH_NUMBER[reason](message, int(trailers[NUMBER_KEY]))
         case "not-a-number":
             return NotANumber(message)
         case "read-only":
