@@ -14,6 +14,7 @@ BENCHMARKS: Final = {
     "cloud": ("cloud.run", "kvstore and etcd with slow disks, and more data than their caches"),
     "commands": ("client.commands", "`kvstore get`, `put` and `delete` as whole processes"),
     "costs": ("costs", "rounds, messages, syncs and CPU time per put"),
+    "counters": ("etcd.counters", "debits of one bounded counter, beside `update` and etcd"),
     "etcd": ("etcd.run", "kvstore and etcd on the same machine"),
     "fairness": ("fairness", "the effect of greedy clients on others"),
     "faults": ("faults.run", "kvstore and etcd with a bad node, a blocked route or thin links"),

@@ -26,6 +26,9 @@ TTL_S: Final = 7200
 _OWN_KEYS: Final = 12
 """The number of keys that each caller has for large values, TTLs and watches."""
 _COUNTERS: Final = 10_000
+STOCK: Final = "stock"
+"""The key of the one counter that all callers debit."""
+_STOCK_INITIAL: Final = 10**9
 _VALUE_BYTES: Final = {"get-16k": 16 << 10, "put-16k": 16 << 10, "put-256k": 256 << 10}
 _Errors = tuple[type[Exception], ...]
 """The exceptions that count as failed calls."""
@@ -118,6 +121,8 @@ class Caller:
             "connect": self._connect,
             "update": lambda: kv.update(pick.counter("a/"), incremented),
             "transfer": self._transfer,
+            "debit": lambda: kv.increment(STOCK, -1, initial=_STOCK_INITIAL, min=0),
+            "debit-update": lambda: kv.update(STOCK, debited),
             "lock": lambda: self._lock(pick.own),
             "lock-one": lambda: self._lock("lock-one"),
             "put": lambda: kv.put(pick.key(), value),
@@ -160,6 +165,14 @@ class Caller:
 def incremented(counter: bytes | None) -> bytes:
     """Returns the next value of a counter, which is 0 if it is missing."""
     return b"%d" % (int(counter or 0) + 1)
+
+
+def debited(stock: bytes | None) -> bytes:
+    """Returns the value of a stock after one item has been taken. Exits if none is left."""
+    left = int(stock or _STOCK_INITIAL)
+    if left < 1:
+        raise SystemExit("the stock has run out")
+    return b"%d" % (left - 1)
 
 
 def expect(size: int, found: int) -> None:

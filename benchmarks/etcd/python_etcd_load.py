@@ -14,10 +14,12 @@ import grpc
 import pyetcd
 
 from benchmarks.etcd.blocking_load import (
+    STOCK,
     TIMEOUT_S,
     TTL_S,
     Arguments,
     Run,
+    debited,
     expect,
     incremented,
     serve,
@@ -56,6 +58,7 @@ class EtcdCaller:
             "connect": self._connect,
             "update": lambda: self._increment(pick.counter("a/")),
             "transfer": lambda: self._increment(pick.counter("a/"), pick.counter("b/")),
+            "debit": self._debit,
             "lock": lambda: self._lock(pick.own),
             "lock-one": lambda: self._lock("lock-one"),
             "put": lambda: etcd.put(pick.key(), value),
@@ -99,6 +102,19 @@ class EtcdCaller:
                 conditions.append(txn.mod(key) == (metadata.mod_revision if metadata else 0))
                 puts.append(txn.put(key, incremented(counter)))
             is_committed, _ = self._etcd.transaction(conditions, puts, [])
+
+    def _debit(self) -> None:
+        """Compares and swaps. A failed attempt returns the newer value, which saves a read."""
+        txn = self._etcd.transactions
+        stock, metadata = self._etcd.get(STOCK)
+        while True:
+            unchanged = txn.mod(STOCK) == (metadata.mod_revision if metadata else 0)
+            is_committed, results = self._etcd.transaction(
+                [unchanged], [txn.put(STOCK, debited(stock))], [txn.get(STOCK)]
+            )
+            if is_committed:
+                return
+            ((stock, metadata),) = results[0]
 
     def _lock(self, name: str) -> None:
         lock = self._etcd.lock(name, ttl=TTL_S)
