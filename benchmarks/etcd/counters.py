@@ -6,6 +6,7 @@ three nodes, and the three ways take turns in each round.
 
 from __future__ import annotations
 
+import shutil
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
@@ -15,7 +16,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from benchmarks.etcd.build import require_recent_etcd
+from benchmarks.etcd.build import etcd_version
 from benchmarks.etcd.cases import ETCD_FROM_PYTHON, BlockingClients, Case, ClientKind, RunSize
 from benchmarks.etcd.cluster import EtcdCluster
 from benchmarks.support.clients import measure_and_keep
@@ -43,12 +44,11 @@ def main(arguments: Sequence[str]) -> None:
     args = parser.parse_args(arguments)
     if min(args.rounds, args.seconds, args.processes) <= 0:
         parser.error("--rounds, --seconds and --processes must be positive")
-    etcd_version = require_recent_etcd()
-    if not find_spec("pyetcd"):
-        raise SystemExit("etcd's Python client is missing: pip install etcd-sdk-python")
+    if not (shutil.which("etcd") and find_spec("pyetcd")):
+        raise SystemExit("put etcd on the PATH, and run `pip install etcd-sdk-python`")
     with tempfile.TemporaryDirectory(prefix="kvstore-bench-") as scratch:
         about = machine_info(Path(scratch)) | {
-            "etcd": etcd_version,
+            "etcd": etcd_version(),
             "rounds": args.rounds,
             "seconds": args.seconds,
             "processes": args.processes,
