@@ -10,10 +10,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore import AsyncClient, Caller
+from kvstore.client.admin.health import HealthSummary, Severity, summarize_health
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.status import ClusterStatus
+from kvstore.client.gateway_hooks import require_own_cluster
 from kvstore.dashboard.activity import ClusterActivity, MetricsSample, activity_between
-from kvstore.errors import KVStoreError, PermissionDenied, Unauthenticated
+from kvstore.errors import ClusterReplaced, KVStoreError, PermissionDenied, Unauthenticated
 
 INTERVALS_KEPT: Final = 450
 """How many poll intervals are kept: 15 minutes, at one poll every two seconds."""
@@ -41,6 +43,18 @@ class PollResult:
     callers: Sequence[Caller] = ()
     callers_problem: str | None = None
     """Why the callers are not known, such as an unfinished upgrade."""
+    draining: frozenset[str] = frozenset()
+    """The nodes that were draining when the meta group last had a leader to say so."""
+    is_replaced: bool = False
+    """Whether the `problem` is that another cluster responds at the nodes' addresses."""
+
+    @property
+    def verdict(self) -> HealthSummary:
+        """The cluster's state in a sentence."""
+        if self.is_replaced:
+            advice = "The figures below are from the former cluster. Run this command again."
+            return HealthSummary(Severity.UNKNOWN, "Another cluster runs here now", (advice,))
+        return summarize_health(self.status, self.problem, is_refused=self.is_refused)
 
 
 class ClusterObserver:
@@ -91,7 +105,16 @@ class ClusterObserver:
             known_at_s = now_s
         is_refused = isinstance(fetched, PermissionDenied | Unauthenticated)
         self.latest = PollResult(
-            now_s, status, problem, hot_keys, hot_keys_problem, known_at_s, is_refused, *callers
+            now_s,
+            status,
+            problem,
+            hot_keys,
+            hot_keys_problem,
+            known_at_s,
+            is_refused,
+            *callers,
+            draining=self._draining(status),
+            is_replaced=problem is not None and self._is_replaced(),
         )
         return self.latest
 
@@ -112,6 +135,18 @@ class ClusterObserver:
             return await self._client.callers(limit=self.hot_limit, timeout_s=_TIMEOUT_S), None
         except KVStoreError as error:
             return (), str(error)
+
+    def _is_replaced(self) -> bool:
+        try:
+            require_own_cluster(self._client)
+        except ClusterReplaced:
+            return True
+        return False
+
+    def _draining(self, status: ClusterStatus | None) -> frozenset[str]:
+        if status is None or status.shape is None:
+            return self.latest.draining if self.latest else frozenset()
+        return frozenset(name for name, each in status.shape.nodes.items() if each.is_draining)
 
     def _record_sample(self, sample: MetricsSample) -> None:
         if self._last_sample is not None:

@@ -9,11 +9,11 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
+from kvstore.client.admin.callers import Caller
 from kvstore.client.admin.health import (
     describe_faulty_links,
     describe_survival,
     node_state,
-    summarize_health,
 )
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.security import security_of
@@ -42,7 +42,7 @@ def page_state(
         "at_s": poll.at_s,
         "known_at_s": poll.known_at_s,
         "is_silent": poll.problem is not None,
-        "verdict": asdict(summarize_health(status, poll.problem, is_refused=poll.is_refused)),
+        "verdict": asdict(poll.verdict),
         "events": [asdict(event) for event in reversed([*events])],
         "refusals": count_refusals(intervals),
         "cluster": None,
@@ -59,6 +59,7 @@ def page_state(
         "older_nodes": status.older_nodes,
         "security": asdict(security_of(status)),
         "is_paused": status.shape is not None and status.shape.is_paused,
+        "takes_changes": poll.problem is None and status.shape is not None,
         "moves": status.shape.moves if status.shape else 0,
         "waiting": status.shape.waiting if status.shape else "",
     }
@@ -66,9 +67,13 @@ def page_state(
         _node_record(status, node, last.nodes.get(node.node_id) if last else None, counts)
         for node in status.nodes
     ]
-    if poll.problem is not None:
-        for node in state["nodes"]:
+    for node in state["nodes"]:
+        if poll.problem is not None:
             node["state"] = "down"
+        elif node["state"] == "up" and node["name"] in poll.draining:
+            node["state"] = "draining"
+    state["callers"] = [_caller_record(each) for each in poll.callers]
+    state["callers_problem"] = poll.callers_problem
     state["partitions"] = [_partition_row(group, node_indexes) for group in status.partitions]
     state["hot_spots"] = [
         {
@@ -107,7 +112,7 @@ def hot_keys_to_json(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
     """Converts hot keys to JSON, each key both as display text and URL-encoded for queries."""
     return [
         {
-            "text": to_cell(each.key[:_KEY_BYTES_SHOWN]),
+            "text": to_cell(each.key[:_KEY_BYTES_SHOWN]) + "…" * (len(each.key) > _KEY_BYTES_SHOWN),
             "query": quote(each.key, safe=""),
             "partition": each.partition,
             "per_s": round(each.per_s, 1),
@@ -115,6 +120,12 @@ def hot_keys_to_json(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
         }
         for each in keys
     ]
+
+
+def _caller_record(caller: Caller) -> dict[str, Any]:
+    """Converts a caller to JSON, with the control characters in its names escaped."""
+    names = {"program": to_cell(caller.program.encode()), "host": to_cell(caller.host.encode())}
+    return asdict(caller) | names
 
 
 def explain_unreachable(node: NodeStatus) -> str | None:

@@ -26,6 +26,8 @@ from tests.support.turns import settled
 
 KEYS = (b"counter/views", b"user/{42}/name", b"<img src=x onerror=alert(1)>", b"\x00\xff\x01")
 
+NAMES = ("<img src=x onerror=alert(1)>`a` --b\u202e", "W" * 64)
+
 
 class CannedClient:
     """The client methods that the dashboard calls. Tests may replace the status at any time."""
@@ -61,8 +63,11 @@ class CannedClient:
             for place, node in enumerate(self.found.nodes)
         )
 
+    def _require_own_cluster(self) -> None:
+        pass
+
     async def callers(self, *, limit: int, timeout_s: float) -> tuple[Caller, ...]:
-        return ()
+        return tuple(Caller(name, name, "app", "10.0.0.9", 9, 9, 9, 9, 0.5) for name in NAMES)
 
     async def hot_keys(self, by: str, *, limit: int, timeout_s: float) -> tuple[HotKey, ...]:
         return tuple(

@@ -8,15 +8,18 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
+from kvstore.client.admin.hot_keys import HotKey, HotSpot, advice_on
 from kvstore.dashboard.guards import Secrets
 from kvstore.local.plan import free_ports
 from tests.dashboard.canned import KEYS, CannedClient, served
-from tests.dashboard.clusters import cluster_of
+from tests.dashboard.clusters import NODE_SHAPE, cluster_of
 from tools.browser import Browser, Page, find_chromium
 
 pytestmark = [
@@ -36,10 +39,12 @@ def browser() -> Iterator[Browser]:
 
 
 @contextmanager
-def dashboard(endpoints: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
+def dashboard(
+    endpoints: str, *more: str, listen: str = ""
+) -> Iterator[tuple[subprocess.Popen[str], str]]:
     """Starts `kvstore dashboard`, and yields the process and the address that it prints."""
-    listen = f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
-    command = ["dashboard", "--no-browser", "--allow-changes", "--listen", listen]
+    listen = listen or f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
+    command = ["dashboard", "--no-browser", "--allow-changes", "--listen", listen, *more]
     with subprocess.Popen(
         [sys.executable, "-m", "kvstore", *command, "--endpoints", endpoints],
         env={name: value for name, value in os.environ.items() if "KVSTORE" not in name},
@@ -48,8 +53,10 @@ def dashboard(endpoints: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
         text=True,
     ) as running:
         assert running.stdout is not None
-        yield running, running.stdout.readline().strip()
-        running.kill()
+        try:
+            yield running, running.stdout.readline().strip()
+        finally:
+            running.kill()
 
 
 @pytest.fixture(scope="module")
@@ -63,6 +70,17 @@ def page(browser: Browser, cluster: LocalCluster) -> Iterator[Page]:
 def wait_for_headline(page: Page, sentence: str, within_s: float = 15.0) -> None:
     """Waits until the page's headline contains `sentence`."""
     page.until(f"document.querySelector('h1').innerText.includes({json.dumps(sentence)})", within_s)
+
+
+def wait_for_text(page: Page, selector: str, text: str) -> None:
+    found = f"document.querySelector({json.dumps(selector)}).innerText"
+    page.until(f"{found}.includes({json.dumps(text)})", 30)
+
+
+def look_up(page: Page, key: str) -> None:
+    page.run(f"document.getElementById('key').value = {json.dumps(key)}")
+    page.run("document.getElementById('key').dispatchEvent(new Event('input'))")
+    page.run("document.getElementById('lookup').requestSubmit()")
 
 
 def test_the_page_loads_and_contacts_no_other_host(page: Page) -> None:
@@ -98,6 +116,7 @@ def test_a_change_is_made_after_it_was_confirmed(page: Page) -> None:
     page.run(f"{button}.focus()")
     page.press("Enter")
     assert "Pause balance?" in page.text("#confirm")
+    assert "is paused" not in page.text("#confirm")
     assert page.run("document.activeElement.innerText") == "Leave it", "Enter alone changes nothing"
     page.press("Tab")
     page.press("Enter")
@@ -105,13 +124,21 @@ def test_a_change_is_made_after_it_was_confirmed(page: Page) -> None:
     page.until(f"{button}.innerText == 'Resume balance'")
     page.run(f"{button}.click(); document.getElementById('confirm-yes').click()")
     page.until(f"{button}.innerText == 'Pause balance'")
+    page.run(f"{button}.nextSibling.click(); document.getElementById('confirm-yes').click()")
+    wait_for_text(page, "#changed", "eaders")
 
 
 def test_the_page_shows_that_a_node_died_and_nothing_was_lost(
     page: Page, cluster: LocalCluster
 ) -> None:
+    with Client(cluster.endpoints, timeout_s=30) as kv:
+        key = next(key for key in map(str, range(999)) if kv.locate(key).leader == "n2")
+    look_up(page, key)
+    wait_for_text(page, "#explained", "led by n2")
     cluster.kill("n2")
     try:
+        page.until("/led by n[13]/.test(document.getElementById('explained').innerText)", 30)
+        assert page.text("#explained-at").startswith("As of ")
         wait_for_headline(page, "n2 is down; nothing was lost", within_s=10)
         wait_for_headline(page, "16 partitions are served by 2 of 3 replicas")
         assert "down" in page.text("#nodes tr[data-place='1']")
@@ -130,6 +157,9 @@ def test_figures_are_marked_stale_while_the_cluster_is_paused(
         wait_for_headline(page, "None of the 3 nodes answers")
         page.until("document.body.classList.contains('is-old')")
         assert "Figures from" in page.text("#freshness")
+        wait_for_text(page, "#advice", "Unknown while no node answers")
+        look_up(page, "key")
+        assert page.text("#explained") == "Asking the nodes …"
     finally:
         for node in cluster.node_ids:
             cluster.resume(node)
@@ -195,6 +225,12 @@ def test_names_of_hot_keys_are_only_text(large: Page) -> None:
     assert large.complaints == []
 
 
+def test_names_of_callers_are_only_text(large: Page) -> None:
+    wait_for_text(large, "#callers", "<img src=x onerror=alert(1)>`a` --b\\u202e")
+    assert large.run("document.querySelectorAll('#callers td *').length") == 0
+    assert large.complaints == []
+
+
 @pytest.mark.parametrize("width", [390, 1024, 1360, 1900, 2560])
 def test_the_page_needs_no_horizontal_scrolling(large: Page, width: int) -> None:
     large.resize(width, 900)
@@ -253,3 +289,82 @@ def test_the_page_works_at_its_secret_address_to_which_the_ticket_leads(
         opened.until("location.pathname == '/root/'")
         opened.until("document.querySelectorAll('#nodes tbody tr').length == 3")
         assert opened.run("sessionStorage.getItem('kvstore-secret')") == "changes"
+
+
+def test_a_long_hash_tag_stays_text_within_the_page_and_its_key_is_explained_in_view(
+    browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tag = "`a` --force" + "W" * 1000
+    keys = [HotKey(f"{{{tag}}}/{number}".encode(), 3, 10.0, 0.1) for number in range(6)]
+    spot = HotSpot(3, 0.9, tuple(keys), advice_on(keys, 60, is_read=True))
+    canned = CannedClient(replace(cluster_of(), hot_spots=(spot,)))
+    monkeypatch.setattr("tests.dashboard.canned.KEYS", [each.key for each in keys])
+    explained = {"partition": 3, "partitions": 16, "leader": "n1", "replicas": [], "reads": {}}
+    monkeypatch.setattr("kvstore.dashboard.server.explain", AsyncMock(return_value=explained))
+    with served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address:
+        page = browser.open(address, width=900, height=500)
+        for place in ("#more", "#advice"):
+            wait_for_text(page, place, "{`a` --force" + "W" * 29 + "…}")
+            assert page.run(f"document.querySelectorAll('{place} code').length") == 0
+        assert "averages over the last minute or two" in page.text("#advice")
+        page.run("document.querySelector('#hot-keys button').click()")
+        wait_for_text(page, "#explained", "W… is in partition 3")
+        page.until("document.querySelector('#explained p').getBoundingClientRect().bottom <= 500")
+        assert page.run("document.documentElement.scrollWidth") <= 900
+        assert page.run("hot.scrollWidth <= hot.clientWidth")
+
+
+def test_a_drained_node_can_be_removed_and_is_not_up_while_the_cluster_lacks_a_majority(
+    browser: Browser,
+) -> None:
+    status = cluster_of()
+    drained = replace(NODE_SHAPE, is_draining=True, votes=False)
+    shape = replace(status.shape, nodes={**status.shape.nodes, "n3": drained})
+    canned = CannedClient(replace(status, shape=shape))
+    with served(canned, secrets=Secrets(changes="secret")) as address:
+        page = browser.open(f"{address}#changes=secret")
+        wait_for_headline(page, "n3 is empty, and can be removed")
+        wait_for_text(page, "#nodes", "End drain")
+        canned.found = replace(cluster_of(down="n1 n2"), shape=None)
+        wait_for_headline(page, "n1 and n2 are down")
+        assert "draining" in page.text("#nodes tr[data-place='2']")
+        assert page.run("document.querySelectorAll('#nodes button').length") == 0
+
+
+def test_the_page_takes_a_new_secret_and_tells_a_new_cluster_from_an_outage(
+    browser: Browser,
+) -> None:
+    port, listen = free_ports("127.0.0.1", 2)
+    with ExitStack() as first, ExitStack() as running:
+        cluster = first.enter_context(LocalCluster(nodes=1, partitions=1, base_port=port))
+        with dashboard(cluster.endpoints, listen=f"127.0.0.1:{listen}") as (_, address):
+            page = browser.open(address)
+            wait_for_text(page, "#balance-changes", "Pause balance")
+        _, address = running.enter_context(
+            dashboard(cluster.endpoints, listen=f"127.0.0.1:{listen}")
+        )
+        page.run(f"location.href = {json.dumps(address)}")
+        page.until("location.hash == ''")
+        page.run("document.querySelector('#balance-changes button').click()")
+        page.run("document.getElementById('confirm-yes').click()")
+        wait_for_text(page, "#changed", "Rebalancing is paused")
+        first.close()
+        with LocalCluster(nodes=1, partitions=1, base_port=port):
+            wait_for_headline(page, "Another cluster runs here now", 30)
+
+
+def test_an_admin_sees_callers_and_scans_on_a_cluster_with_tls_and_users(browser: Browser) -> None:
+    with LocalCluster(nodes=1, partitions=2, secure=True) as cluster:
+        tls = cluster.tls
+        with Client(cluster.endpoints, tls=tls, timeout_s=30, name=HOSTILE) as kv:
+            kv.put_many({f"report/{number}": "" for number in range(500)})
+            kv.count(prefix="report/")
+        login = f"--tls-ca={tls.ca}", f"--tls-cert={tls.cert}", f"--tls-key={tls.key}"
+        with dashboard(cluster.endpoints, *login) as (_, address):
+            page = browser.open(address)
+            wait_for_text(page, "#callers", HOSTILE)
+            assert page.text("#callers tbody td:nth-child(3)") == "admin"
+            page.run("document.getElementById('hot-by').value = 'scans'")
+            wait_for_text(page, "#hot-keys", "keys/s")
+            assert page.text("#hot-keys code") == "report/"
+            assert page.complaints == []

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from kvstore.client.admin.callers import Caller
-from kvstore.client.admin.health import HealthSummary, node_state, summarize_health
+from kvstore.client.admin.health import HealthSummary, node_state
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.security import SecuritySummary, security_of
 from kvstore.client.admin.status import ClusterStatus, NodeStatus
@@ -111,7 +111,7 @@ def build_frame(
     `interval` is the activity since the previous poll, or None if unknown. `hot_by` is what the
     hot keys are ranked by.
     """
-    verdict = summarize_health(status, poll.problem, is_refused=poll.is_refused)
+    verdict = poll.verdict
     if poll.problem:
         status = _mark_unreachable(status, poll.problem)
     rates = interval.rates if interval else {}

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from kvstore.codec.read_only import ReadOnlyPrefix
 
 OVERLOAD_ADVICE: Final = (
-    "new transactions, listings and locks wait, and some may be refused. Make fewer calls, look for"
-    " hot keys with `kvstore hot`, or add nodes"
+    "new transactions, listings and locks wait, and some may be refused. Find the busiest callers"
+    " with `kvstore hot --callers`, or add nodes"
 )
 _NAMED_MAX: Final = 3
 _BEHIND_FROM_ENTRIES: Final = 2_000
@@ -530,9 +530,13 @@ def _background_work(status: ClusterStatus) -> Iterator[str]:
         yield f"{_format_names([*behind])} {'catches' if len(behind) == 1 else 'catch'} up"
     if status.shape is None:
         return
-    draining = [name for name, own in status.shape.nodes.items() if own.is_draining]
-    if draining:
+    leaving = {name: own for name, own in status.shape.nodes.items() if own.is_draining}
+    empty = [name for name, own in leaving.items() if not (own.partitions or own.votes)]
+    if draining := [name for name in leaving if name not in empty]:
         yield f"{_format_names(draining)} {'is' if len(draining) == 1 else 'are'} draining"
+    if empty:
+        verb = "is" if len(empty) == 1 else "are"
+        yield f"{_format_names(empty)} {verb} empty, and can be removed"
     if status.shape.moves:
         yield "partitions move between nodes"
 

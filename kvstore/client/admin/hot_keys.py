@@ -34,6 +34,7 @@ _DOMINANT_KEY_SHARE: Final = 0.3
 _DOMINANT_TAG_SHARE: Final = 0.7
 """A hash tag with this share of the load of a partition's hot keys is considered the cause."""
 _KEYS_SHOWN: Final = 3
+_TAG_BYTES_SHOWN: Final = 40
 _NO_CAUSE: Final = "none of its keys stands out"
 
 
@@ -199,8 +200,9 @@ def advice_on(keys: Sequence[HotKey], per_s: float, *, is_read: bool) -> str:
         by_tag.setdefault(routing_key(each.key), []).append(each.per_s)
     tag, tagged = max(by_tag.items(), key=lambda item: sum(item[1]))
     if len(tagged) > 1 and sum(tagged) >= _DOMINANT_TAG_SHARE * sum([each.per_s for each in keys]):
+        shown = to_cell(tag[:_TAG_BYTES_SHOWN]) + "…" * (len(tag) > _TAG_BYTES_SHOWN)
         return (
-            f"its hot keys share the hash tag {{{to_cell(tag)}}}, which keeps them together: use"
+            f"its hot keys share the hash tag {{{shown}}}, which keeps them together: use"
             " finer tags"
         )
     return _NO_CAUSE

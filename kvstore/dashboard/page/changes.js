@@ -1,23 +1,29 @@
 // Changes, for dashboards that were started with --allow-changes. Each one asks first.
 
 import { byId, el, setChildren, setText } from "./dom.js";
-import { isOut } from "./format.js";
+import { isOut, time } from "./format.js";
 
 const HEADER = "X-Kvstore-Secret";
 const KEPT = "kvstore-secret";
 
 // The secret is in the address that the command prints. It leaves the address bar at once.
-const given = new URLSearchParams(location.hash.slice(1)).get("changes");
-if (given) {
-  sessionStorage.setItem(KEPT, given);
-  history.replaceState(null, "", location.pathname);
-}
-const secret = sessionStorage.getItem(KEPT);
+let secret = null;
+const takeSecret = () => {
+  const given = new URLSearchParams(location.hash.slice(1)).get("changes");
+  if (given) {
+    sessionStorage.setItem(KEPT, given);
+    history.replaceState(null, "", location.pathname);
+  }
+  secret = sessionStorage.getItem(KEPT);
+};
+takeSecret();
+// A new address that differs only in its secret does not load the page again.
+addEventListener("hashchange", takeSecret);
 
 let areOffered = false;
 
 export const offerChanges = (state) => {
-  areOffered = state.allows_changes && secret !== null && !state.is_silent;
+  areOffered = state.allows_changes && secret !== null && state.cluster.takes_changes;
 };
 
 export const changeButtons = (parent, { name, state, holds }) => {
@@ -42,13 +48,13 @@ export const balanceButtons = (parent, { is_paused: isPaused }) => {
     change: "pause",
     label: "Pause balance",
     title: "Pause balance?",
-    text: "Rebalancing is paused. Lost replicas are still replaced.",
+    text: "Partitions will stop moving to even out the nodes. Lost replicas will still be replaced.",
   };
   const resume = {
     change: "resume",
     label: "Resume balance",
     title: "Resume balance?",
-    text: "Rebalancing has resumed.",
+    text: "Partitions will move again to even out the nodes.",
   };
   const spread = {
     change: "spread",
@@ -99,5 +105,8 @@ const make = async ({ change, node }) => {
   }
   byId("confirm-yes").disabled = false;
   if (answer.problem) setText(byId("confirm-problem"), answer.problem);
-  else byId("confirm").close();
+  else {
+    byId("confirm").close();
+    setText(byId("changed"), `${time(Date.now() / 1000)}: ${answer.done}.`);
+  }
 };

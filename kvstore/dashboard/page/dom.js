@@ -21,12 +21,16 @@ export const setText = (element, text) => {
   if (element.textContent !== text) element.textContent = text;
 };
 
-// Like setText, but shows what stands between backticks as code.
+// Like setText, but shows what stands between backticks as code. A hash tag in braces is a user's
+// text, and stays as it is.
 export const setProse = (element, text) => {
   if (element.dataset.prose === text) return;
   element.dataset.prose = text;
-  const parts = text.split(/`([^`]+)`/);
-  element.replaceChildren(...parts.map((part, place) => (place % 2 ? el("code", {}, part) : part)));
+  const parts = text.split(/(\{[^}]*\}|`[^`]+`)/);
+  const isCode = (part, place) => place % 2 && part.startsWith("`");
+  element.replaceChildren(
+    ...parts.map((part, place) => (isCode(part, place) ? el("code", {}, part.slice(1, -1)) : part)),
+  );
 };
 
 export const setAttribute = (element, name, value) => {

@@ -19,10 +19,11 @@ let shown = null;
 let heardAt = 0;
 let askedInVain = false;
 
-// Puts backticks around flags and around a final command, unless they have some already.
+// Puts backticks around flags and around a final command, unless they have some already, or lie in
+// a hash tag.
 const withCode = (text) =>
-  text.replace(/`[^`]+`|kvstore [^`:;,]*$|--[a-z][a-z-]*/g, (code) =>
-    code.startsWith("`") ? code : `\`${code}\``,
+  text.replace(/\{[^}]*\}|`[^`]+`|kvstore [^`:;,]*$|--[a-z][a-z-]*/g, (code) =>
+    /^[{`]/.test(code) ? code : `\`${code}\``,
   );
 
 export const showHeadline = (state) => {

@@ -9,28 +9,32 @@ const UNITS = {
   reads: (value) => `${number(value)} reads/s`,
   writes: (value) => `${number(value)} writes/s`,
   bytes: (value) => `${bytes(value)}/s`,
+  scans: (value) => `${number(value)} keys/s`,
 };
 
-let spots = [];
+let shown = { hot_spots: [] };
 
 export const showHotKeys = async (state) => {
-  spots = state?.hot_spots ?? spots;
+  shown = state ?? shown;
   const by = byId("hot-by").value;
   const answer = await fetch(`hot?by=${by}`).catch(() => null);
   if (!answer?.ok || by !== byId("hot-by").value) return;
   const { keys, problem } = await answer.json();
   setChildren(byId("hot-keys"), keys, makeKey, (button, key) => {
     setAttribute(button, "data-query", key.query);
-    setText(button.children[0], key.text);
+    button.disabled = key.partition === null; // the prefix of scans
+    setText(button.children[0], key.text || "(all keys)");
     setText(button.children[1], `${UNITS[by](key.per_s)}, ${percent(key.share)}`);
     button.lastChild.firstChild.style.width = `${(100 * key.share).toFixed(1)}%`;
   });
-  const lines = spots.map(
+  const lines = shown.hot_spots.map(
     (spot) =>
       `Partition ${spot.partition} does ${percent(spot.share)} of all operations. What helps: ${spot.advice}.`,
   );
-  if (problem) lines.push(problem);
-  else if (!keys.length) lines.push("No key stands out.");
+  if (shown.is_silent) lines.push("Unknown while no node answers.");
+  else if (problem) lines.push(problem);
+  else if (keys.length) lines.push("Rates are averages over the last minute or two.");
+  else lines.push("No key stands out.");
   setLines(byId("advice"), lines);
 };
 

@@ -41,7 +41,7 @@ export const showBalance = (state) => {
   for (const node of nodes) {
     if (node.coming)
       lines.push(`${node.name} still receives ${count(node.coming, "partition", "partitions")}.`);
-    if (node.state === "draining")
+    if (node.state === "draining" && node.holds)
       lines.push(`${node.name} has ${count(node.holds, "partition", "partitions")} left.`);
   }
   if (cluster.waiting) lines.push(`Waiting: ${cluster.waiting}`);

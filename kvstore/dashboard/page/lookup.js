@@ -1,13 +1,16 @@
 // Where a key goes, and who can answer a read of it: what `kvstore explain` says.
 
-import { byId, el } from "./dom.js";
-import { count } from "./format.js";
+import { byId, el, setText } from "./dom.js";
+import { count, time } from "./format.js";
 import { choose } from "./ring.js";
 
+const SHOWN_MAX = 80;
 const ANSWERED = { true: "now", false: "not now", null: "perhaps" };
 
 // The key of the field where it is no text: that of a hot key.
 let exact = null;
+// The key that is shown, or null.
+let lookup = null;
 
 export const prepareLookup = () => {
   const field = byId("key");
@@ -24,17 +27,39 @@ export const prepareLookup = () => {
 export const lookUp = async (query, text) => {
   byId("key").value = text;
   exact = query;
-  let found;
-  try {
-    found = await (await fetch(`explain?key=${query}`)).json();
-  } catch {
-    found = { problem: "The dashboard did not answer. Try again." };
-  }
+  const own = (lookup = { query, text, isAsking: false, shown: "" });
+  byId("explained").replaceChildren(el("p", {}, "Asking the nodes …"));
+  setText(byId("explained-at"), "");
+  const found = await refreshLookup();
+  if (own !== lookup) return;
   choose(found.partition ?? null);
-  byId("explained").replaceChildren(
-    ...(found.problem ? [el("p", { class: "problem" }, found.problem)] : described(found, text)),
-  );
+  byId("explained").scrollIntoView({ block: "nearest" });
 };
+
+// Asks again about the key that is shown, unless a question is under way.
+export const refreshLookup = async () => {
+  const own = lookup;
+  if (own === null || own.isAsking) return null;
+  own.isAsking = true;
+  const found = await fetch(`explain?key=${own.query}`)
+    .then((answer) => answer.json())
+    .catch(() => ({ problem: "The dashboard did not answer." }));
+  own.isAsking = false;
+  if (own === lookup) show(found);
+  return found;
+};
+
+const show = (found) => {
+  setText(byId("explained-at"), `As of ${time(Date.now() / 1000)}`);
+  const parts = found.problem
+    ? [el("p", { class: "problem" }, found.problem)]
+    : described(found, lookup.text);
+  const text = parts.map((each) => each.textContent).join();
+  if (text !== lookup.shown) byId("explained").replaceChildren(...parts);
+  lookup.shown = text;
+};
+
+const shortened = (text) => (text.length > SHOWN_MAX ? `${text.slice(0, SHOWN_MAX)}…` : text);
 
 const described = (found, text) => {
   const leader = found.leader === null ? "no leader at the moment" : `led by ${found.leader}`;
@@ -58,7 +83,7 @@ const described = (found, text) => {
     el(
       "p",
       {},
-      el("code", {}, text),
+      el("code", {}, shortened(text)),
       ` is in partition ${found.partition} of ${found.partitions}, ${leader}.`,
     ),
     el("ul", { class: "replicas" }, ...replicas),

@@ -1,5 +1,6 @@
 // Asks for what is new once a second, and tells all parts of the page.
 
+import { showCallers } from "./callers.js";
 import { offerChanges } from "./changes.js";
 import { drawCharts } from "./charts.js";
 import { byId } from "./dom.js";
@@ -7,7 +8,7 @@ import { showHeadline, showFreshness } from "./headline.js";
 import { addMoments } from "./history.js";
 import { showHotKeys } from "./hot.js";
 import { showBalance, showEvents, showRefusals } from "./lists.js";
-import { prepareLookup } from "./lookup.js";
+import { prepareLookup, refreshLookup } from "./lookup.js";
 import { showNodes } from "./nodes.js";
 import { showRing } from "./ring.js";
 
@@ -36,7 +37,9 @@ const show = (state) => {
     offerChanges(state);
     showRing(state);
     showNodes(state);
+    showCallers(state);
     showHotKeys(state);
+    refreshLookup();
     showBalance(state);
   }
   drawCharts(state);
