@@ -143,6 +143,17 @@ def test_a_removal_reaches_the_standby_also_while_the_mirror_is_down(sites, a, b
     assert b.names == {"web", "monitor", "eve", "job"}
 
 
+def test_a_standby_that_gets_a_new_source_loses_the_users_that_only_the_former_had(sites, a, b):
+    a.add("web", "bob")
+    b.add("monitor")
+    sites.mirror_once()
+    state = sites.state(sites.kv.b).changed(source="a former cluster")
+    sites.run(sites.kv.b.put(".kvstore-mirror", state.encode()))
+    a.remove("bob")
+    sites.mirror_once(overwrite=True)
+    assert b.names == {"web", "monitor"}
+
+
 def test_a_mirror_of_a_prefix_leaves_the_users_alone(sites, a, b):
     a.add("web")
     sites.mirror_once(b"app/")
