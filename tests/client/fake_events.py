@@ -59,6 +59,7 @@ def events_response(node: FakeNode, request: pb.EventsRequest) -> pb.EventsRespo
                 partition_events.events.append(_encoded(some, request))
         partition_events.through_revision = page[-1].revision if page else partition.revision
         partition_events.through_index = 0 if len(page) < len(later) else partition.revision + 1
+        partition_events.applied_index = partition.revision + 1 if partition_events.events else 0
     return response
 
 

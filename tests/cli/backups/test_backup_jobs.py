@@ -44,7 +44,7 @@ async def put_all(cluster: FakeCluster, data: Data) -> None:
 async def back_up(cluster: FakeCluster, path: Path) -> None:
     async with client_of(cluster) as kv:
         with BackupWriter(path, replace=True) as writer:
-            await write_backup(kv, writer)
+            await write_backup(kv, writer, per_partition=True)
 
 
 async def restore(cluster: FakeCluster, path: Path, present: frozenset[bytes] = frozenset()) -> int:
