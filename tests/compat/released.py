@@ -58,14 +58,15 @@ class Release:
             archive.extractall(folder)
 
     @contextmanager
-    def partial_cluster(self, folder: Path, *node_ids: str) -> Iterator[LocalCluster]:
-        """Like `cluster`, but starts only some of the nodes, and does not wait for them."""
+    def cluster_without(self, folder: Path, *lost: str) -> Iterator[LocalCluster]:
+        """Like `cluster`, but does not start the `lost` nodes, and does not wait for the others."""
         self.unpack("cluster", folder)
         with ports_reserved():
             cluster = LocalCluster.attach(folder / "c")
             try:
-                for node_id in node_ids:
-                    cluster.start(node_id, wait=False)
+                for node_id in cluster.node_ids:
+                    if node_id not in lost:
+                        cluster.start(node_id, wait=False)
                 yield cluster
             finally:
                 cluster.down()

@@ -52,7 +52,7 @@ def test_a_stored_cluster_with_a_lost_node_serves_all_data_and_features(
     release: Release, tmp_path: Path
 ) -> None:
     with (
-        release.partial_cluster(tmp_path, "n1", "n3") as cluster,
+        release.cluster_without(tmp_path, "n2") as cluster,
         Client(cluster.endpoints, timeout_s=30) as kv,
     ):
         _assert_serves_all_data_and_features(kv, release)
@@ -62,12 +62,12 @@ def test_a_stored_cluster_with_a_lost_node_serves_all_data_and_features(
 def test_a_stored_cluster_with_a_lost_majority_can_be_recovered(
     release: Release, tmp_path: Path, command: Command
 ) -> None:
-    with release.partial_cluster(tmp_path, "n1") as cluster:
-        at = ("--endpoints", cluster.addresses["n1"])
+    with release.cluster_without(tmp_path, "n2", "n3") as cluster:
+        at = ("--endpoints", cluster.endpoints)
         block_until(lambda: b"kvstore recover" in command("status", *at).out)
         recovered = command("recover", "--lost", "n2,n3", "--yes", "--timeout", "30", *at)
         assert recovered.code == 0, recovered.err
-        with Client(cluster.addresses["n1"], timeout_s=30) as kv:
+        with Client(cluster.endpoints, timeout_s=30) as kv:
             _assert_serves_all_data_and_features(kv, release)
 
 
