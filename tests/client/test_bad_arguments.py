@@ -26,10 +26,11 @@ EXEMPT_METHODS = {
         "spread_leaders",
         "reshape",
         "configure",
+        "sizes",
     ),  # covered by their own tests
     # These have no invalid arguments to test.
     *("token", "index_of", "aclose", "close", "status", "cluster_map", "near_cache_status"),
-    *("hot_keys", "node_metrics", "from_url", "from_env", "encode", "decode"),
+    *("callers", "hot_keys", "node_metrics", "from_url", "from_env", "encode", "decode"),
 }
 
 

@@ -119,15 +119,18 @@ def _has_new_certificate(machine: Machine) -> bool:
     return served.strip() in (machine.folder / "node.pem").read_text()
 
 
-def install_release(fleet: Fleet, slip: Slip, python: str) -> None:
-    """Upgrades or downgrades one node at a time to the release of `python`, without a rebuild."""
+def install_release(fleet: Fleet, slip: Slip, python: str, *, left_out: int = 0) -> None:
+    """Upgrades or downgrades one node at a time to the release of `python`, without a rebuild.
+
+    The first `left_out` nodes keep their release, so that the feature level does not rise.
+    """
     before = {node.node_id: node.replica for node in fleet.status().nodes}
     fleet.python, unlucky = python, fleet.any_member()
-    for machine in fleet.members.values():
+    for machine in [*fleet.members.values()][left_out:]:
         machine.python = python
         _restart(fleet, machine, slip if machine is unlucky else Slip.NONE)
         fleet.writer.wait_for_writes()
     fleet.wait_until_healthy()
     nodes = fleet.status().nodes
     assert {node.node_id: node.replica for node in nodes} == before
-    assert len({node.version for node in nodes}) == 1
+    assert len({node.version for node in nodes}) == 1 + bool(left_out)

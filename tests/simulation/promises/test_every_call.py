@@ -34,6 +34,9 @@ NOT_JUDGED = {
         "AsyncClient.unpin",
         "AsyncTransaction.wait_until_applied",
     },
+    "it reads as a count does; tests/simulation/listings/test_sizes.py checks its sums": {
+        "AsyncClient.sizes"
+    },
     "the simulator has no endless streams; tests/service/kv/test_plain_watch.py checks it": {
         "KV.Watch"
     },
