@@ -90,6 +90,13 @@ def test_a_role_on_which_the_clusters_never_agreed_is_reported_but_not_replaced(
     assert differences(source, standby) == ["role app differs"]
 
 
+@pytest.mark.parametrize("right", [{"read": (b"",)}, {"write": (b"",)}, {"is_admin": True}])
+def test_a_role_loses_each_kind_of_right_as_in_the_source(right):
+    source, standby = Access(2, [Role("app")]), Access(1, [Role("app", **right)])
+    (change,) = plan_changes(compared(FollowedUsers(), standby, standby), source, standby, ())
+    assert changed(standby, _change_of(standby, change.request)).roles == source.roles
+
+
 class Users:
     """Manages the users of one simulated cluster."""
 
@@ -152,6 +159,17 @@ def test_a_standby_that_gets_a_new_source_loses_the_users_that_only_the_former_h
     a.remove("bob")
     sites.mirror_once(overwrite=True)
     assert b.names == {"web", "monitor"}
+
+
+def test_a_user_whom_the_mirror_has_added_just_before_its_end_is_removed_later(sites, a, b):
+    a.add("bob")
+    mirror = sites.mirror()
+    sites.until(lambda: mirror.mirror.users.added)
+    mirror.end_process()
+    assert b.names == {"bob"}
+    a.remove("bob")
+    sites.mirror_once()
+    assert b.names == set()
 
 
 def test_a_mirror_of_a_prefix_leaves_the_users_alone(sites, a, b):

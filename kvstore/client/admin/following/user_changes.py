@@ -43,6 +43,8 @@ class FollowedUsers:
     only_in_target: tuple[bytes, ...] = ()
     only_in_source: tuple[bytes, ...] = ()
     """The entries that the source had for itself while it was the standby. They are not copied."""
+    arriving: tuple[bytes, ...] = ()
+    """The source's entries that the mirror may have added to the target since it has compared."""
 
     def swapped(self) -> FollowedUsers:
         """Returns the same for the opposite direction."""
@@ -73,11 +75,13 @@ def entries_of(access: Access) -> dict[bytes, Entry]:
 def compared(known: FollowedUsers, source: Access, standby: Access) -> FollowedUsers:
     """Returns what is known once both clusters have been seen with these users."""
     original, present = entries_of(source).keys(), entries_of(standby).keys()
-    shared = present & {*known.shared, *original}
+    shared = present & {*known.shared, *known.arriving, *original}
+    missing = original - present
     return FollowedUsers(
         shared=tuple(sorted(shared)),
         only_in_target=tuple(sorted(present - shared)),
-        only_in_source=tuple(sorted((original - present) & {*known.only_in_source})),
+        only_in_source=tuple(sorted(missing.intersection(known.only_in_source))),
+        arriving=tuple(sorted(missing.difference(known.only_in_source))),
     )
 
 
