@@ -11,11 +11,12 @@ import pytest
 
 from kvstore import ChangeKind, Fenced
 from kvstore.client.admin.recovery.steps import ClusterRecovery
+from kvstore.cluster.raft.messages import VoteResponse
 from kvstore.node import node as node_module
 from kvstore.node.clocks_file import load_clocks, save_clocks
 from kvstore.node.outdated.files import read_watermarks, write_watermarks
 from kvstore.replica import expiry
-from kvstore.replica.log.downtime import ClockReading, ClockStore
+from kvstore.replica.log.downtime import GRACE_MS, ClockReading, ClockStore, Downtimes
 from kvstore.replica.space import Space
 from tests.simulation.gateways.site import LARGE, Gateway, a_stage_for_gateways
 from tests.simulation.stage import a_stage, key_in, replica_of
@@ -146,6 +147,14 @@ def test_one_clock_that_jumps_expires_nothing(stage, wrong, jump_s):
     outage(stage, 5)
     lead(stage, node)
     assert keys.late_s() >= 0
+
+
+@pytest.mark.parametrize("votes_ms", [(100_000, 900_000), (900_000, 100_000)])
+def test_the_least_vote_limits_a_skip_whichever_arrives_first(votes_ms):
+    downtimes = Downtimes(ClockStore(lambda: 900_000, {1: ClockReading(0, 0)}), None, None)
+    for estimate_ms in votes_ms:
+        downtimes.on_vote(1, 7, VoteResponse(2, 1, 7, granted=True, estimate_ms=estimate_ms))
+    assert downtimes.first_time_ms(1, 7) == 100_000 - GRACE_MS
 
 
 def test_clocks_that_are_all_set_while_the_cluster_serves_expire_nothing(stage):

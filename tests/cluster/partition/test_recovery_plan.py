@@ -12,9 +12,11 @@ from kvstore.cluster.recovery import (
     SurvivingReplica,
     Survivor,
     TransactionPart,
+    VolumeHistory,
     has_missed_recovery,
     plan_recovery,
 )
+from kvstore.cluster.watermarks import Run, Watermark
 from tests.cluster.partition.maps import levelled, map_of
 
 MAP = levelled(map_of(nodes=5, partitions=2))
@@ -46,6 +48,17 @@ def test_a_later_term_wins_over_a_longer_log() -> None:
     planned = plan(survivor(1, log(2, 90, 1, 2, 3)), survivor(2, log(3, 50, 1, 2, 3)))
     assert planned.map.partitions[FIRST].replicas == (2,)
     assert planned.term == 4
+
+
+def test_a_log_that_an_interrupted_recovery_has_replaced_is_no_rollback() -> None:
+    first = plan(survivor(1, log(3, 50, 1, 2, 3)), survivor(2, log(2, 40, 1, 2, 3)))
+    rewritten = survivor(1, log(first.term, first.map.recovery_index, 1), known=first.map)
+    frozen = survivor(2, log(2, 40, 1, 2, 3))
+    again = plan(
+        replace(rewritten, history=VolumeHistory(runs=(Run(9, 1),))),
+        replace(frozen, history=VolumeHistory(watermarks={ReplicaId(1): Watermark(5, 70)})),
+    )
+    assert again.map.partitions[FIRST].replicas == (1,)
 
 
 def test_identical_logs_all_stay_and_share_the_leaders() -> None:

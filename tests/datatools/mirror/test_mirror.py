@@ -7,12 +7,14 @@ import json
 import time
 from collections.abc import Callable
 from contextlib import aclosing
+from dataclasses import replace
 from itertools import pairwise
 
 import pytest
 
-from kvstore import Delete, Fenced, InvalidArgument, OutcomeUnknown, Put
+from kvstore import Delete, Fenced, InvalidArgument, OutcomeUnknown, Put, Unavailable
 from kvstore.client.admin.following import changed_keys
+from kvstore.client.admin.following.source_logs import require_same_logs
 from kvstore.client.admin.revisions import raise_revisions
 from kvstore.client.scan.scan_part import STAGE_S_MAX
 from kvstore.datatools.bulk.pairs import merge_by_key
@@ -396,6 +398,20 @@ def test_no_later_writes_hide_a_rollback_of_all_volumes(down: str | None) -> Non
         with pytest.raises(InvalidArgument, match=r"rolled back: a\d, a\d.* started with older"):
             mirror.result()
         assert sites.contents(sites.kv.b) == hot | orders
+
+
+def test_a_mirror_waits_while_a_silent_node_could_prove_a_rollback() -> None:
+    with two_sites(nodes=3) as sites:
+        sites.run(sites.kv.a.put("key", "v"))
+        cluster = sites.run(sites.kv.a._core.begin(None))[0].cluster
+        sites.a.machines["a3"].crash()
+        marks = sites.run(require_same_logs(cluster, {}))
+        lost = replace(marks[1], batch=marks[1].batch + 1000)
+        with pytest.raises(Unavailable, match="a1 started with older data, and too few other"):
+            sites.run(require_same_logs(cluster, {1: lost}))
+        sites.a.machines["a3"].start()
+        sites.wait(3)
+        sites.run(require_same_logs(cluster, {1: lost}))
 
 
 def test_restarts_and_outages_of_single_nodes_are_no_rollback() -> None:
