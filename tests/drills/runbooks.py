@@ -6,7 +6,6 @@ import re
 import shutil
 import time
 from datetime import datetime
-from pathlib import Path
 
 from tests.drills.bank import TOTAL
 from tests.drills.commands import TIMEOUT_S
@@ -193,22 +192,11 @@ def roll_back_unevenly(drill: Drill, *, is_written: bool) -> None:
     assert bool(set_aside) == is_written, plan
     if set_aside:
         assert drill.app.kv.get("late") == b"write"
-        _require_set_aside(drill, next((volumes / newest).rglob(set_aside[1])), saved)
-        return_to_one_moment(drill, Loss(time.time(), Source.ARCHIVE, saved))
+        file = next((volumes / newest).rglob(set_aside[1]))
+        shutil.copy(file, shell.folder / "nightly.backup")
+        return_to_one_moment(drill, Loss(time.time(), Source.FILE, saved))
     require_equal(drill.app.read(), saved, "after the recovery")
     _protect_again(drill)
-
-
-def _require_set_aside(drill: Drill, file: Path, saved: State) -> None:
-    """Requires that `file` gives a spare cluster the `saved` keys of the written partition."""
-    spare, locate = drill.new_site(), drill.app.kv.locate
-    drill.shell.run(f"restore {file} --users-only {spare.as_node}", token_file="")
-    drill.shell.run(f"restore {file} {spare.flags}")
-    with drill.client(spare, "ada") as kv:
-        found = {key.decode(): record.value for key, record in kv.scan_records(prefix="app/")}
-    partition = locate("late").partition
-    keys = [key for key in saved if key.startswith("app/") and locate(key).partition == partition]
-    require_equal(found, {key: saved[key] for key in keys}, "in the copy that was set aside")
 
 
 def lose_all_nodes(drill: Drill, source: Source) -> None:

@@ -15,6 +15,7 @@ from kvstore.codec.scan import Scan
 from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 from kvstore.replica.host import Host
+from kvstore.replica.log.downtime import GRACE_MS
 from kvstore.replica.replica import Replica
 from kvstore.service.rpc.handlers import Context
 from kvstore.storage.apply.applier import apply_batch
@@ -64,7 +65,14 @@ class CopyReader:
     acknowledged writes. The reader applies these entries in memory.
     """
 
-    def __init__(self, replicas: Mapping[GroupId, Replica], random: Random) -> None:
+    def __init__(
+        self,
+        replicas: Mapping[GroupId, Replica],
+        random: Random,
+        estimate_ms: Callable[[GroupId], int],
+    ) -> None:
+        """`estimate_ms` returns what a partition's clock would show if it had not stopped."""
+        self._estimate_ms = estimate_ms
         self._replicas = replicas
         self._random = random
         self._copy_id = 0
@@ -83,9 +91,9 @@ class CopyReader:
         view = state.view()
         page = view.scan(Scan(request.start, None, _PAGE_KEYS_MAX, CHUNK_BYTES))
         view.close()
-        rows = encode_rows(
-            page.keys, [with_time_left(each, state.clock_ms) for each in page.records]
-        )
+        # A backup ages from the moment it is taken, so the downtime until then must count here.
+        clock_ms = max(state.clock_ms, self._estimate_ms(group) - GRACE_MS)
+        rows = encode_rows(page.keys, [with_time_left(each, clock_ms) for each in page.records])
         if not page.more:
             self.close()
         return pb.ReadCopyResponse(

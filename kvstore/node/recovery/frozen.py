@@ -157,7 +157,7 @@ class _FrozenNode:
             mark=mark,
         )
         _log.warning(_FROZEN_MESSAGE)
-        with closing(CopyReader(replicas, dependencies.random)) as copies:
+        with closing(recovery.frozen_copies()) as copies:
             await self.server.start(callers.recording(self._methods(recovery, copies)))
             await self._call_peers_until(planned, recovery, local_member)
             await self.server.stop(_CALLS_GRACE_S)

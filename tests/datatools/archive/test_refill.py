@@ -6,10 +6,16 @@ import asyncio
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from kvstore import AsyncClient, ReadOnly, Unavailable
+from kvstore.backup.reader import BackupReader
+from kvstore.backup.writer import BackupEncoder
+from kvstore.client.admin.recovery.survivor_backup import write_empty_section
+from kvstore.codec.backup import SectionVerifier, encode_rows
+from kvstore.codec.routing import partition_for
 from kvstore.datatools.archive import replace
 from tests.conftest import error_line
 from tests.datatools.mirror.test_redis_data import send
@@ -79,24 +85,77 @@ def test_a_refill_leaves_another_interrupted_restore_read_only(restore, source, 
     source.put("key", "1")
 
 
+def drop_partition(file, partition):
+    """Leaves the backup as `kvstore recover` writes it if it has no copy of `partition`."""
+    with BackupReader.open(Path(file)) as reader:
+        chunks = [chunk for chunk in reader.chunks() if chunk]
+    count = reader.header.partitions
+    with open(file, "wb") as output:
+        writer = BackupEncoder(output, Path(file))
+        writer.write_header(reader.header, reader.users)
+        for start in (each.start for each in reader.footer.sections):
+            if start.partition == partition:
+                write_empty_section(writer, partition, count)
+                continue
+            own = [r for c in chunks for r in c if partition_for(r[0], count) == start.partition]
+            rows = encode_rows([key for key, _ in own], [record for _, record in own])
+            verifier = SectionVerifier(start.partition, count)
+            verifier.add(rows)
+            writer.begin_section(start)
+            writer.write_rows(rows)
+            writer.end_section(verifier.end())
+        writer.finish()
+
+
+def test_a_backup_that_lacks_a_partition_deletes_none_of_its_keys(restore, source, file):
+    drop_partition(file, 1)
+    for scope in ("--all", "--prefix=key", "--partitions=0-1"):
+        assert "give --partitions 0,2-3," in error_line(restore(scope))
+    assert dict(source.scan()) == NEW
+    assert restore("--partitions=0,2-3").code == 0
+    kept = {key for key in NEW if source.locate(key).partition == 1}
+    assert {key for key, value in source.scan() if value == b"new"} == kept
+
+
+FIELDS = " ".join(f"f{number} {'x' * 100}" for number in range(200))
+CREATE_RENAMED = (f"HSET old {FIELDS}", "RENAME old new")
+
+
+@pytest.fixture
+def redis(clusters):
+    async def run(requests):
+        return await send(AsyncClient(clusters[0].endpoints, timeout_s=60), list(requests))
+
+    return lambda *requests: asyncio.run(run(requests))
+
+
+@pytest.mark.parametrize("lacks_root", [False, True])
+def test_a_backup_with_a_part_of_a_collection_changes_nothing(
+    command, redis, source, at_source, file, lacks_root
+):
+    redis(*CREATE_RENAMED)
+    assert command("backup", file, *at_source).code == 0
+    of_root = source.locate("redis/0/new").partition
+    (of_pages,) = {source.locate(key).partition for key in source.scan_keys()} - {of_root}
+    missing, saved = (of_root, of_pages) if lacks_root else (of_pages, of_root)
+    drop_partition(file, missing)
+    redis("HSET new f0 later")
+    before = dict(source.scan())
+    result = command("restore", file, "--replace", "--yes", f"--partitions={saved}", *at_source)
+    assert "only a part of the Redis collection redis/0/new" in error_line(result)
+    assert dict(source.scan()) == before
+
+
 @pytest.mark.parametrize(("loses_root", "is_saved"), [(False, True), (True, True), (False, False)])
 def test_a_renamed_collection_is_whole_again_whichever_partition_is_refilled(
-    command, clusters, source, at_source, file, loses_root, is_saved
+    command, redis, source, at_source, file, loses_root, is_saved
 ):
-    def redis(*requests):
-        async def run():
-            return await send(AsyncClient(clusters[0].endpoints, timeout_s=60), list(requests))
-
-        return asyncio.run(run())
-
     def partition(key):
         return source.locate(key).partition
 
-    fields = " ".join(f"f{number} {'x' * 100}" for number in range(200))
-    create = [f"HSET old {fields}", "RENAME old new"]
-    *_, saved = redis(*(create if is_saved else []), "HGETALL new")
+    *_, saved = redis(*(CREATE_RENAMED if is_saved else []), "HGETALL new")
     assert command("backup", file, *at_source).code == 0
-    redis(*([] if is_saved else create), "HSET new f0 later f199 later")
+    redis(*([] if is_saved else CREATE_RENAMED), "HSET new f0 later f199 later")
     (of_pages,) = {partition(key) for key in source.scan_keys()} - {partition("redis/0/new")}
     lost = partition("redis/0/new") if loses_root else of_pages
     source.delete_many([key for key in source.scan_keys() if partition(key) == lost])

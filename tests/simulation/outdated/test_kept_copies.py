@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import contextmanager
 
 import pytest
 
 from kvstore import OutcomeUnknown
 from kvstore.client.admin.access import UserManager
+from kvstore.datatools.archive.replace import Replacement
+from kvstore.datatools.archive.table import backup_table
 from kvstore.node.datadir.checksummed_file import decode_with_checksum, encode_with_checksum
 from kvstore.node.outdated.files import WATERMARKS_NAME
+from kvstore.node.recovery.copies import CopyReader
 from tests.simulation.careless.site import a_site
 from tests.simulation.outdated.volumes import (
     SAVED_S,
+    files_set_aside,
     get,
     is_left_behind,
     keys_set_aside,
@@ -86,7 +91,7 @@ def test_a_transaction_keeps_the_older_copies_of_all_its_partitions():
         plan = recover_with_newest(site)
         program = site.program(timeout_s=30)
         assert program.run(program.kv.count(prefix="after-")) == 8
-        assert keys_set_aside(site, plan) == {"key"}
+        assert keys_set_aside(site, plan).keys() == {"key"}
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["frozen first", "restarted first"])
@@ -123,7 +128,7 @@ def test_a_node_without_watermarks_waits_once_a_leader_contradicts_its_log():
         site.machines[0].files.remove(WATERMARKS)
         plan = recover_with_newest(site)
         assert get(site) == "after"
-        assert keys_set_aside(site, plan) == {"key"}
+        assert keys_set_aside(site, plan).keys() == {"key"}
 
 
 def test_no_copy_is_replaced_until_it_is_saved(monkeypatch):
@@ -145,7 +150,48 @@ def test_no_copy_is_replaced_until_it_is_saved(monkeypatch):
         plan = recover_from_rollback(site)
         site.machines[0].crash()
         assert get(site) == "after"
-        assert keys_set_aside(site, plan) == {"key"}
+        assert keys_set_aside(site, plan).keys() == {"key"}
+
+
+def test_a_copy_is_saved_however_long_that_takes(monkeypatch):
+    read_copy = CopyReader.read_copy
+
+    async def read_slowly(*arguments, **named):
+        await asyncio.sleep(40)  # longer than the timeout of the command's client
+        return await read_copy(*arguments, **named)
+
+    monkeypatch.setattr(CopyReader, "read_copy", read_slowly)
+    with older_volumes_serve() as site:
+        put(site, "after")
+        assert keys_set_aside(site, recover_with_newest(site)).keys() == {"key"}
+
+
+def test_the_saved_copies_take_the_cluster_back_to_the_newest_volume():
+    keys = {b"lost-%d" % number: b"" for number in range(20)}
+    with older_volumes_serve(between=lambda kv: kv.put_many(keys), partitions=3) as site:
+        put(site, "after")
+        (reader,) = files_set_aside(site, recover_with_newest(site))
+        program = site.program(timeout_s=30)
+
+        async def restore(kv):
+            with backup_table() as table:
+                replacement = Replacement(table, b"", print)
+                replacement.load(reader, print)
+                await replacement.plan(kv, print)
+                await replacement.run(kv, print)
+            return {key: value async for key, value in kv.scan()}
+
+        assert program.run(restore(program.kv)) == keys | {b"key": b"new"}
+
+
+def test_the_downtime_counts_against_the_ttls_in_the_saved_copies():
+    with older_volumes_serve(between=lambda kv: kv.put("token", "", ttl=4000)) as site:
+        put(site, "after")
+        for machine in site.machines[1:]:
+            site.stop(machine)
+        site.wait(3600)
+        site.start(*site.machines[1:])
+        assert 300_000 < keys_set_aside(site, recover_with_newest(site))["token"] < 470_000
 
 
 @pytest.mark.parametrize("is_removed_since", [False, True], ids=["before", "since the rollback"])

@@ -158,5 +158,5 @@ def test_a_rollback_is_recovered_in_any_start_order(case, ages):
         }
         assert set(map(partition_of, missing)) <= written
         assert not exited
-        assert missing <= keys_set_aside(site, plan)
+        assert missing <= keys_set_aside(site, plan).keys()
         assert {partition for each in plan.set_aside for partition in each.partitions} <= written
