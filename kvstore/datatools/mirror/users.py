@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -26,8 +27,10 @@ from kvstore.client.admin.following.user_changes import (
     login_entries,
     plan_changes,
 )
+from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.datatools.mirror.promotion_records import recall_users
 from kvstore.datatools.mirror.sides import Warn, label_errors
+from kvstore.datatools.mirror.state import MirrorState
 from kvstore.datatools.mirror.target import MirrorTarget
 from kvstore.security.access import Access
 from kvstore.security.certificates import read_certificate_name
@@ -35,6 +38,8 @@ from kvstore.security.tls_contexts import USER_URI_PREFIX
 
 READ_EVERY_S: Final = 2.0
 RETRY_EVERY_S: Final = 30.0
+TURN_S: Final = 3.0
+"""How long the keys wait while a mirror changes users, which takes about 0.2 s for each."""
 _TIMEOUT_S: Final = 5.0
 _DIFFERENCES_SHOWN: Final = 10
 _ADVICE: Final = "make the mirror's user an admin of both clusters"
@@ -87,9 +92,10 @@ class UserFollower:
             self._original = await UserManager(self._source, _TIMEOUT_S).export()
         return bool(self._original.epoch) and self._followed != self._version()
 
-    async def follow(self) -> None:
-        """Changes the target's users. Can be repeated after any interruption."""
-        manager = UserManager(self._target.client, _TIMEOUT_S)
+    async def follow(self, for_s: float = math.inf) -> None:
+        """Changes the target's users, and leaves the rest to the next call after `for_s`. Can be
+        repeated after any interruption."""
+        manager, until_s = UserManager(self._target.client, _TIMEOUT_S), self._now_s() + for_s
         refusal, is_complete = None, False
         while True:
             with label_errors("target"):
@@ -115,6 +121,8 @@ class UserFollower:
                     self._warn(f"removed {entry} from the target, as in the source")
                 else:
                     self.added[entry.kind] += 1
+                if self._now_s() >= until_s:
+                    return
             await manager.wait_until_propagated(epoch)
         if refusal is not None:
             raise refusal
@@ -139,8 +147,19 @@ class UserFollower:
                 known = await recall_users(self._source, state.target, sorted(differing))
         known = compared(known, self._original, present)
         if known != state.users:
-            await self._target.save(state.changed(users=known))
+            state = state.changed(users=known)
+            await self._require_room(state)
+            await self._target.save(state)
         return known
+
+    async def _require_room(self, state: MirrorState) -> None:
+        """Raises InvalidArgument unless `state` leaves room for what the copy of keys adds."""
+        with label_errors("target"):
+            limit = (await self._target.client.cluster_map()).settings.value_bytes_max
+        if 4 * len(state.encode()) > 3 * limit:
+            raise InvalidArgument(
+                f"they are too many for the target's values of {limit} bytes; {RAISE_LIMIT}"
+            )
 
     def _own_entries(self, present: Access) -> set[Entry]:
         core = self._target.client._core

@@ -24,7 +24,7 @@ from kvstore.security import access as rules
 from kvstore.security.access import Access, Role, TokenHash
 from kvstore.service.admin.access_service import _change_of
 from tests.conftest import Command
-from tests.datatools.mirror.sites import Process, Sites, crash, start, two_sites
+from tests.datatools.mirror.sites import Process, Sites, crash, numbered, start, two_sites
 from tests.datatools.mirror.test_command import mirroring
 
 TOKEN_IDS = (f"{number:016x}" for number in count())
@@ -107,6 +107,13 @@ class Users:
         for name in names:
             self.run(self.manager.add(name))
             self.run(self.manager.new_token(name))
+
+    def add_many(self, users: int) -> None:
+        """Gives a cluster its first users, each with eight tokens."""
+        for number in range(users):
+            tokens = tuple(TokenHash(next(TOKEN_IDS), bytes(32)) for _ in range(8))
+            user = user_message(rules.User(f"user{number}", (), tokens), with_hashes=True)
+            self.run(self.manager.change_at(number, ChangeAccessRequest(restore_user=user)))
 
     def remove(self, name: str) -> None:
         self.run(self.manager.remove(name))
@@ -244,18 +251,34 @@ def test_a_user_over_a_limit_holds_up_neither_keys_nor_other_users(sites, a, b):
     assert sites.run(following.compare_users(sites.kv.a, sites.kv.b)) == []
 
 
-def test_many_users_fit_into_the_state_and_a_promotion():
-    with two_sites() as sites:
-        a, b = Users(sites, sites.kv.a), Users(sites, sites.kv.b)
-        for number in range(100):
-            tokens = tuple(TokenHash(next(TOKEN_IDS), bytes(32)) for _ in range(8))
-            user = user_message(rules.User(f"user{number}", (), tokens), with_hashes=True)
-            sites.run(a.manager.change_at(number, ChangeAccessRequest(restore_user=user)))
-        sites.mirror_once()
-        sites.promote(sites.kv.b)
-        b.remove("user7")
-        sites.mirror_once(back=True, overwrite=True)
-        assert a.names == b.names
+def test_many_users_hold_up_no_key_and_fit_into_a_promotion(sites, a, b):
+    a.add_many(100)
+    mirror = sites.mirror()
+    sites.until(lambda: mirror.mirror.users.added)
+    sites.run(sites.kv.a.put("key", "v"))
+    sites.wait(3 * following.TURN_S)
+    assert not sites.differences()
+    assert len(b.names) < 100
+    sites.until(lambda: mirror.mirror.users.added["user"] == 100)
+    follow(sites, mirror)
+    mirror.end_process()
+    sites.promote(sites.kv.b)
+    b.remove("user7")
+    sites.mirror_once(back=True, overwrite=True)
+    assert a.names == b.names
+
+
+def test_users_that_would_fill_the_state_hold_up_no_key():
+    with two_sites(b={"value_bytes_max": 4096}) as sites:
+        Users(sites, sites.kv.a).add_many(18)
+        sites.run(sites.kv.a.put_many(numbered(100)))
+        mirror = sites.mirror()
+        mirror.catch_up()
+        assert not sites.differences()
+        assert not mirror.mirror.status.has_users
+        assert "--value-bytes-max" in mirror.warnings[0]
+        sites.run(sites.kv.b.configure(value_bytes_max=8192))
+        sites.until(lambda: mirror.mirror.users.added["user"] == 18)
 
 
 @pytest.mark.process
