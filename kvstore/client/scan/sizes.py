@@ -6,6 +6,7 @@ every partition has passed it, and only the largest complete children need to st
 
 from __future__ import annotations
 
+import re
 from asyncio import Future
 from bisect import bisect_left
 from collections import deque
@@ -27,6 +28,8 @@ from kvstore.codec.scan import Page, Scan, decode_sizes, prefix_end
 
 REDIS_PAGES: Final = b"/\xff\xff"
 """Ends the prefix of the pages of a Redis database's large collections (redis/core/layout.py)."""
+_REDIS_PAGE: Final = re.compile(REDIS_PAGES + rb"[pogl]\{[^}]+\}[0-9a-f]{24}")
+"""The kind of such a key and its collection's id. A user's binary key may have the prefix too."""
 _PAGE_BYTES: Final = 4 << 20
 """How much a node reads for one page."""
 _CHILDREN_MIN: Final = 10_000
@@ -76,7 +79,7 @@ class _Sums:
         self.total = list(map(add, self.total, (len(keys), sum(sizes), has_ttls.count(0))))
         while first < len(keys):
             child, end = self._child_of(keys[first]), first + 1
-            if child != self._range.start:
+            if child != self._range.start and not child.endswith(REDIS_PAGES):
                 after = prefix_end(child)
                 end = len(keys) if after is None else bisect_left(keys, after, end)
             sums = self._children.setdefault(child, [0, 0, 0])
@@ -86,14 +89,14 @@ class _Sums:
             first = end
         least = self._largest[-1][0] if len(self._largest) == self._limit else 0
         if max(sizes, default=0) > least:
-            found = (e for e in zip(sizes, keys, strict=True) if REDIS_PAGES not in e[1])
+            found = (e for e in zip(sizes, keys, strict=True) if not _REDIS_PAGE.search(e[1]))
             self._largest = nlargest(self._limit, [*self._largest, *found])
 
     def _child_of(self, key: bytes) -> bytes:
         separator, level_at = self._range.separator, self._range.level_at
-        at, pages_at = key.find(separator, level_at), key.find(REDIS_PAGES, max(0, level_at - 1))
-        if pages_at >= 0 and not 0 <= at < pages_at + len(REDIS_PAGES) - len(separator):
-            return key[: pages_at + len(REDIS_PAGES)]
+        at, page = key.find(separator, level_at), _REDIS_PAGE.search(key, max(0, level_at - 1))
+        if page and not 0 <= at < page.start() + len(REDIS_PAGES) - len(separator):
+            return key[: page.start() + len(REDIS_PAGES)]
         return self._range.start if at < 0 else key[: at + len(separator)]
 
     def drop_small_children(self, passed: bytes) -> None:

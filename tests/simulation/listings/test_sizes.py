@@ -6,9 +6,12 @@ import pytest
 
 from kvstore import InvalidArgument, PermissionDenied, PrefixSize
 from kvstore.client.scan import sizes
+from kvstore.redis.tree import layout
 from kvstore.security.access import Role
 from tests.simulation.stage import a_stage
 from tests.simulation.users import make_users
+
+PAGE = layout.page_key(b"/", b"{t}" + b"0" * 24, 1)
 
 
 @pytest.fixture
@@ -26,7 +29,7 @@ def child_of(key, prefix, separator):
     """Returns the shortest prefix of `key` that ends a child."""
     for end in range(len(prefix) + 1, len(key) + 1):
         has_separator = key[len(prefix) : end].endswith(separator)
-        if has_separator or key[max(0, len(prefix) - 1) : end].endswith(b"/\xff\xff"):
+        if has_separator or (end >= max(3, len(prefix) + 2) and key.startswith(PAGE, end - 3)):
             return key[:end]
     return prefix
 
@@ -38,7 +41,7 @@ def test_the_figures_are_those_of_a_plain_sum(kv, seed, monkeypatch):
     monkeypatch.setattr(sizes, "_CHILDREN_MIN", 1)
     random, parts = (
         Random(seed),
-        [b"a", b"b", b"/", b"/", b":", b"\xff", b"\xff\xff", b"\0", b"{t}"],
+        [b"a", b"b", b"/", b"/", b":", b"\xff", b"\xff\xff", b"\0", b"{t}", PAGE],
     )
     rows = {
         b"".join(random.choices(parts, k=random.randint(1, 6))): (
@@ -57,11 +60,29 @@ def test_the_figures_are_those_of_a_plain_sum(kv, seed, monkeypatch):
             for key, row in within.items():
                 groups.setdefault(child_of(key, prefix, separator), {})[key] = row
             children = [plain_sum(*each) for each in sorted(groups.items())]
-            largest = {k: len(k) + len(v) for k, (v, _) in within.items() if b"/\xff\xff" not in k}
+            largest = {k: len(k) + len(v) for k, (v, _) in within.items() if PAGE not in k}
             assert found.total == plain_sum(prefix, within)
             assert [*found.children] == sorted(children, key=lambda each: -each.size)[:limit]
             assert [e for _, e in found.largest_keys] == sorted(largest.values())[::-1][:limit]
             assert dict(found.largest_keys).items() <= largest.items()
+
+
+def test_only_the_keys_of_redis_collections_are_folded_into_one_child(kv):
+    newest_first = b"0/" + (2**64 - 1_800_000_000_000).to_bytes(8)  # begins with FF FF
+    collection = layout.new_collection_id(layout.RootLocation(b"0/", b"a/list"))
+    kinds = layout.PAGES, layout.REGISTRY, layout.GARBAGE, layout.LEASES
+    kv.run(kv.kv.put_many({b"0/" + kind + collection: "" for kind in kinds} | {newest_first: ""}))
+    found = kv.run(kv.kv.sizes(prefix="0/"))
+    assert [(each.prefix, each.keys) for each in found.children] == [(b"0/\xff\xff", 4), (b"0/", 1)]
+    assert found.largest_keys == ((newest_first, 10),)
+
+
+def test_a_child_whose_first_page_is_small_is_still_added_up_whole(kv, monkeypatch):
+    monkeypatch.setattr(sizes, "COUNTED_KEYS_MAX", 3)
+    monkeypatch.setattr(sizes, "_CHILDREN_MIN", 1)
+    tagged = kv.kv.prefixed("{t}")
+    kv.run(tagged.put_many({"a/": "xx", "b/": "xx"} | {f"c/{number}": "" for number in range(9)}))
+    assert kv.run(tagged.sizes(limit=1)).children[0].keys == 9
 
 
 def test_no_value_crosses_the_network_and_expired_keys_do_not_count(kv):
