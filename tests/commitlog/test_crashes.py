@@ -162,16 +162,20 @@ def release(log: CommitLog, model: Model, kept: int) -> None:
 
 
 SIZES = st.lists(st.integers(0, 200), min_size=1, max_size=4) | st.just([600]) | st.just([0] * 20)
-STEPS = st.lists(SIZES | st.just("prepare") | st.integers(0, 2), max_size=10)
-"""The steps between two restarts: append, preallocate, or release all but the last N segments."""
+UPKEEP = st.sampled_from(["prepare", "retire", "end segment"])
+STEPS = st.lists(SIZES | UPKEEP | st.integers(0, 2), max_size=10)
+"""The steps between two restarts: append, do upkeep, or release all but the last N segments."""
 Step = list[int] | str | int
 END = st.sampled_from(["power", "power", "process", "close", "failed sync", "failed write"])
 
 
 def run_step(files: MemoryFileSystem, log: CommitLog, model: Model, step: Step) -> None:
     match step:
-        case str():
+        case "prepare":
             log.preallocate()
+            check_space(log, files)
+        case str():
+            log.retire_files(ends_segment=step == "end segment")
             check_space(log, files)
         case int():
             release(log, model, step)
@@ -230,6 +234,8 @@ SCENARIO: list[Step] = [
     [330],
     0,
     [340],
+    "retire",
+    "end segment",
     [310, 5],
     1,
     [350],

@@ -488,6 +488,34 @@ def test_reclaim_space_on_a_full_disk_removes_nothing_and_can_be_retried(operati
     assert log.oldest_segment == 2
 
 
+def test_a_retired_log_keeps_no_released_record_in_a_spare() -> None:
+    files, log, _ = filled(3)
+    log.release(3)
+    log.append([record(FULL)])
+
+    def has_released_records() -> bool:
+        contents = [files.contents(f"{FOLDER}/{name}") for name in log_files(files)]
+        return any(text.encode() in each for text in full(2) for each in contents)
+
+    assert has_released_records()
+    log.retire_files(ends_segment=False)
+    assert not has_released_records()
+    assert log.bytes_on_disk == log_bytes(files)
+
+
+@pytest.mark.parametrize("operation", ["create", "allocate", "write", "sync"])
+def test_a_full_disk_only_postpones_the_end_of_an_old_segment(operation: str) -> None:
+    files, log, _ = filled(2)
+    files.fail(operation, errno.ENOSPC)
+    log.retire_files(ends_segment=True)
+    assert (log.active_segment, log.bytes_on_disk) == (2, log_bytes(files))
+    log.retire_files(ends_segment=True)
+    assert log.active_segment == 3
+    log.append([record("on")])
+    files.crash()
+    assert recovered_records(files) == [*map(record, [*full(2), "on"])]
+
+
 def test_a_new_log_uses_little_disk_space() -> None:
     options = replace(OPTIONS, segment_bytes=64 << 20, batch_bytes_max=4 << 20)
     log, _ = open_log(MemoryFileSystem(), options)
