@@ -176,8 +176,8 @@ EXPECTED = {
         4,
         Costs(4.36, 4, 3, 52_590, 35_270, 1283),
     ),
-    "a get alone": (gets(1), 4, Costs(1, 2.04, 0, 0, 122, 189)),
-    "64 gets of one partition": (gets(64), 4, Costs(1, 2.04, 0, 0, 122, 189)),
+    "a get alone": (gets(1), 4, Costs(1, 2.04, 0, 0, 139, 189)),
+    "64 gets of one partition": (gets(64), 4, Costs(1, 2.04, 0, 0, 139, 189)),
     "a get of each of 64 partitions": (gets_of_all, 64, Costs(3, 6.12, 0, 0, 865, 6917)),
 }
 

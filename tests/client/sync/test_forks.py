@@ -281,6 +281,7 @@ def test_a_child_cannot_use_the_scan_of_its_parent_but_can_resume_from_its_curso
         background,
         """
         for number in range(600): kv.put(f"{number:03}", "v")
+        kv._client._core.dispatcher.routing.can_merge_scans = False  # one page would hold all keys
         scan = kv.scan_keys()
         next(scan)
 
