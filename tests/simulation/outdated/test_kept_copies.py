@@ -9,6 +9,8 @@ import pytest
 
 from kvstore import OutcomeUnknown
 from kvstore.client.admin.access import UserManager
+from kvstore.client.admin.recovery.steps import SET_ASIDE
+from kvstore.client.admin.recovery.survivors import RecoveryCalls
 from kvstore.datatools.archive.replace import Replacement
 from kvstore.datatools.archive.table import backup_table
 from kvstore.node.datadir.checksummed_file import decode_with_checksum, encode_with_checksum
@@ -153,7 +155,8 @@ def test_no_copy_is_replaced_until_it_is_saved(monkeypatch):
         assert keys_set_aside(site, plan).keys() == {"key"}
 
 
-def test_a_copy_is_saved_however_long_that_takes(monkeypatch):
+@pytest.fixture
+def slow_copies(monkeypatch):
     read_copy = CopyReader.read_copy
 
     async def read_slowly(*arguments, **named):
@@ -161,6 +164,25 @@ def test_a_copy_is_saved_however_long_that_takes(monkeypatch):
         return await read_copy(*arguments, **named)
 
     monkeypatch.setattr(CopyReader, "read_copy", read_slowly)
+
+
+def test_a_copy_is_saved_however_long_that_takes(slow_copies):
+    with older_volumes_serve() as site:
+        put(site, "after")
+        assert keys_set_aside(site, recover_with_newest(site)).keys() == {"key"}
+
+
+def test_a_second_request_that_is_given_up_leaves_the_saved_copy_whole(slow_copies, monkeypatch):
+    call = RecoveryCalls.call
+
+    async def call_twice(calls, address, method, request, timeout_s=None):
+        first = asyncio.create_task(call(calls, address, method, request, timeout_s))
+        if method is SET_ASIDE:
+            await asyncio.sleep(20)
+            await call(calls, address, method, request, 30)
+        return await first
+
+    monkeypatch.setattr(RecoveryCalls, "call", call_twice)
     with older_volumes_serve() as site:
         put(site, "after")
         assert keys_set_aside(site, recover_with_newest(site)).keys() == {"key"}
