@@ -20,7 +20,9 @@ from kvstore.metrics.services import MirrorMetrics
 
 
 def copying():
-    return MirrorMetrics(lag_seconds=None, changes_total=7, failures_total=0, consistent=False)
+    return MirrorMetrics(
+        lag_seconds=None, changes_total=7, failures_total=0, consistent=False, follows_users=True
+    )
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from asyncio import Future
 from bisect import bisect_left
 from collections import deque
 from dataclasses import dataclass
-from heapq import heapify, heappop, heappush, nlargest
+from heapq import heapify, heappop, heappush, nlargest, nsmallest
 from operator import add
 from typing import Final
 
@@ -34,6 +34,9 @@ _PAGE_BYTES: Final = 4 << 20
 """How much a node reads for one page."""
 _CHILDREN_MIN: Final = 10_000
 """With fewer children in memory, none is dropped."""
+_NOTHING: Final = (0, 0, 0)
+_KEYS_AHEAD: Final = 50_000
+"""With more children, the pages of all partitions together have about this many keys."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,24 +71,26 @@ class _Sums:
     def __init__(self, key_range: ScanRange, limit: int) -> None:
         self.total = [0, 0, 0]
         self._range, self._limit = key_range, limit
-        self._children: dict[bytes, list[int]] = {}
+        self._children: dict[bytes, tuple[int, int, int]] = {}
         self._children_max = _CHILDREN_MIN
         self._largest: list[tuple[int, bytes]] = []
 
     def add(self, page: Page) -> None:
-        keys, first = page.keys, 0
+        keys, children, first = page.keys, self._children, 0
         values, has_ttls = decode_sizes(page.records)
         sizes = list(map(add, map(len, keys), values))
         self.total = list(map(add, self.total, (len(keys), sum(sizes), has_ttls.count(0))))
         while first < len(keys):
             child, end = self._child_of(keys[first]), first + 1
-            if child != self._range.start and not child.endswith(REDIS_PAGES):
+            has_run = end < len(keys) and keys[end].startswith(child)
+            if has_run and child != self._range.start and not child.endswith(REDIS_PAGES):
                 after = prefix_end(child)
                 end = len(keys) if after is None else bisect_left(keys, after, end)
-            sums = self._children.setdefault(child, [0, 0, 0])
-            sums[0] += end - first
-            sums[1] += sum(sizes[first:end])
-            sums[2] += has_ttls.count(0, first, end)
+                size, untimed = sum(sizes[first:end]), has_ttls.count(0, first, end)
+            else:
+                size, untimed = sizes[first], 1 - has_ttls[first]
+            before = children.get(child, _NOTHING)
+            children[child] = before[0] + end - first, before[1] + size, before[2] + untimed
             first = end
         least = self._largest[-1][0] if len(self._largest) == self._limit else 0
         if max(sizes, default=0) > least:
@@ -103,10 +108,22 @@ class _Sums:
         """Frees memory, if all partitions have been read up to the key `passed`."""
         children = self._children
         if len(children) > self._children_max:
-            complete = [each for each in children if each < passed[: len(each)]]
-            for each in sorted(complete, key=self._order)[self._limit :]:
-                del children[each]
-            self._children_max = 2 * len(children) + _CHILDREN_MIN
+            # No child that is complete and smaller than these can be among the largest.
+            least = nsmallest(self._limit, [(-sums[1], each) for each, sums in children.items()])[
+                -1
+            ]
+            self._children = children = {
+                each: sums
+                for each, sums in children.items()
+                if each >= passed or passed.startswith(each) or (-sums[1], each) <= least
+            }
+            self._children_max = len(children) * 5 // 4 + _CHILDREN_MIN
+
+    def page_keys(self, partitions: int) -> int:
+        """Returns the length of the next page. Each key that is read ahead may add a child."""
+        if len(self._children) < _CHILDREN_MIN:
+            return COUNTED_KEYS_MAX
+        return min(COUNTED_KEYS_MAX, _KEYS_AHEAD // (partitions + COUNTED_AT_ONCE))
 
     def _order(self, child: bytes) -> tuple[int, bytes]:
         return -self._children[child][1], child
@@ -148,7 +165,9 @@ async def measure(
         while left or pending:
             while left and len(pending) < COUNTED_AT_ONCE:
                 start, partition, end = heappop(left)
-                query = Scan(start, end, COUNTED_KEYS_MAX, _PAGE_BYTES, sizes=True)
+                query = Scan(
+                    start, end, sums.page_keys(dispatcher.partitions), _PAGE_BYTES, sizes=True
+                )
                 deadline_s = dispatcher.loop.time() + pages.timeout_s
                 request = pages.page(dispatcher, partition, query, deadline_s)
                 pending.append((start, partition, end, request))

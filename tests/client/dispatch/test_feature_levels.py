@@ -39,7 +39,7 @@ WRITES = {
 async def test_an_action_waits_for_the_level_in_its_row(kv, cluster, touch_is_new, write):
     await kv.put("k", "v")
     calls = cluster.calls
-    with pytest.raises(Unavailable, match="touch needs a newer release on all nodes"):
+    with pytest.raises(Unavailable, match=r"touch needs release .* on all nodes"):
         await write(kv)
     assert cluster.calls == calls
 
@@ -54,7 +54,7 @@ def test_a_blocking_transaction_waits_for_the_level_too(background, touch_is_new
     cluster = background.cluster
     with Client(cluster.endpoints) as kv:
         kv.put("k", "v")
-        with pytest.raises(Unavailable, match="touch needs a newer release on all nodes"):
+        with pytest.raises(Unavailable, match=r"touch needs release .* on all nodes"):
             kv.run(lambda txn: txn.touch("k", 5), timeout_s=1)
         cluster.level, cluster.epoch = NEXT_LEVEL, cluster.epoch + 1
         kv.run(lambda txn: txn.touch("k", 5))

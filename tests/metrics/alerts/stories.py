@@ -48,7 +48,7 @@ def backup_lines(uptime_s: float = DAY_S, **changes):
 
 def mirror_lines(uptime_s: float = DAY_S, **changes):
     healthy = {"lag_seconds": 1, "changes_total": 1000, "failures_total": 0, "consistent": True}
-    return MirrorMetrics(**healthy | changes).lines(uptime_s)
+    return MirrorMetrics(**healthy | {"follows_users": True} | changes).lines(uptime_s)
 
 
 def faulty_link(sender: str, receiver: str, fault: str):
@@ -279,6 +279,11 @@ def the_standby_is_unreachable(scene):
 @story(36, "StandbyIncomplete")
 def a_full_copy_does_not_end(scene):
     scene.add("mirror", mirror_lines(scene.s, lag_seconds=None, consistent=False))
+
+
+@story(12, "StandbyLacksUsers")
+def the_mirror_is_no_admin(scene):
+    scene.add("mirror", mirror_lines(follows_users=False))
 
 
 @story(17, "BackupOld")

@@ -161,7 +161,7 @@ def test_no_debit_enters_a_log_before_all_nodes_are_upgraded(trusts_client, monk
         caller.run(caller.kv.put(STOCK, "100"))
         for node in site.cluster.machines.values():
             for number, debit in enumerate([alone, *TRANSACTIONS] if trusts_client else WAYS):
-                with pytest.raises(Unavailable, match="bounded increment needs a newer release"):
+                with pytest.raises(Unavailable, match="bounded increment needs release"):
                     caller.run(debit(caller.kv, number))
             node.level = LEVEL
             node.kill()
