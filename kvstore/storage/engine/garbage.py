@@ -17,6 +17,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import reduce
 from itertools import pairwise
 from math import ceil, inf
 from operator import itemgetter
@@ -266,25 +267,21 @@ class GarbageTracker:
                 break
         return taken
 
-    def take_for_spare_time(self, written_before_s: float) -> PendingDeletes | None:
-        """Removes and returns the range of one file that is worth compacting in spare time.
-
-        That is the file with the most garbage, if the garbage pays for the rewrite. Otherwise it
-        is the oldest file, if that was written before `written_before_s`. A file's garbage is
-        younger than the file, so this rule bounds the age of all garbage without keeping a record.
-        """
+    def take_for_spare_time(self) -> PendingDeletes | None:
+        """Removes and returns the range of the file with the most garbage, if that garbage pays for
+        a rewrite in spare time."""
         freed: dict[int, int] = {}
         for position, deletes in self._deletes.items():
             rewritten = max(self._files[position].size, self._top_bytes)
             if _is_profitable(deletes.freed_bytes, rewritten + SPARE_TIME_OVERHEAD_BYTES):
                 freed[position] = deletes.freed_bytes
-        if freed:
-            return self._deletes.pop(max(freed, key=freed.__getitem__))
-        position, file = min(enumerate(self._files), key=lambda each: each[1].written_s)
-        if file.written_s >= written_before_s:
-            return None
-        whole = PendingDeletes(file.first, file.last + b"\0", 0, 0)
-        return whole.merged(self._deletes.pop(position, whole))
+        return self._deletes.pop(max(freed, key=freed.__getitem__)) if freed else None
+
+    def take_next_file(self, start: bytes) -> PendingDeletes:
+        """Removes and returns the range from `start` to the end of the next file."""
+        taken = self.next_of_sweep(start, 0)
+        within = [at for at, each in self._deletes.items() if start <= each.start < taken.end]
+        return reduce(PendingDeletes.merged, map(self._deletes.pop, within), taken)
 
     @property
     def _average_bytes(self) -> int:

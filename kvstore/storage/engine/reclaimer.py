@@ -1,11 +1,13 @@
 """Reclaims the disk space of deleted and shrunken values, by compactions in a background thread.
 
-Compaction changes no key or value, so each node decides alone. The work is bounded in three ways:
+Compaction changes no key or value, so each node decides alone. The work is bounded in four ways:
 
 - A step compacts a few neighboring files, and is followed by a pause of the same length.
 - Profitable steps, as garbage.py defines them, run within seconds.
 - Other steps run in spare time, which is at most 1% of all time. They reclaim smaller amounts that
-  still pay for the rewrite, and rewrite each file that has reached FILE_AGE_S_MAX.
+  still pay for the rewrite.
+- An *erasure* compacts all keys once in ERASURE_INTERVAL_S, in another 1% of the time. It cannot
+  skip young files, because RocksDB rewrites a file without the tombstones of higher levels.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from kvstore.storage.engine.garbage import (
     Shrinkage,
     TableFile,
 )
-from kvstore.storage.engine.garbage_file import load_garbage, save_garbage
+from kvstore.storage.engine.garbage_file import Erasure, load_garbage, save_garbage
 
 CHECK_INTERVAL_S: Final = 5.0
 """The minimum time between checks for work."""
@@ -40,9 +42,9 @@ STEP_BYTES: Final = 64 << 20
 """The approximate limit on live data that one step rewrites."""
 SPARE_TIME_PAUSE_S: Final = 10.0
 """The minimum time before a step in spare time, counted from the last step."""
-FILE_AGE_S_MAX: Final = 24 * 86_400.0
-"""Older files are rewritten, so that even the smallest garbage is gone within 30 days. The other
-days are for the copies in histories and sessions to go, for a flush, and for the rewrites."""
+ERASURE_INTERVAL_S: Final = 24 * 86_400.0
+"""The time between erasures, so that even the smallest garbage is gone within 30 days. The other
+days are for the copies in histories and sessions to go, and for the rewrites."""
 SHRUNK_S_MIN: Final = 15.0
 """A sweep begins only if the live data have stayed small for this long."""
 
@@ -53,6 +55,7 @@ _COUNTED_AT_ONCE: Final = 2048
 """Counting holds the GIL, so the event loop gets a turn after this many keys."""
 _PAUSE_RATIO: Final = 10
 _SPARE_TIME_PAUSE_RATIO: Final = 100
+_ERASURE_RETRY_S: Final = 600.0
 _FILES_STALE_S: Final = 3600.0
 """Without deletes, the list of files is read again after this time."""
 _WAITING_MAX: Final = 1 << 19
@@ -104,15 +107,20 @@ class Reclaimer:
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
         self._folder = folder
-        deletes, shrunk, swept = load_garbage(folder)
-        self._garbage = GarbageTracker(engine.table_files(), deletes)
+        deletes, shrunk, swept, erasure = load_garbage(folder)
+        files = engine.table_files()
+        self._garbage = GarbageTracker(files, deletes)
+        oldest_s = min([wall_s(), *(file.written_s for file in files)])
+        if erasure and erasure.next_key == KEYS_END and oldest_s < erasure.began_s:
+            erasure = None  # a complete erasure leaves no older file, so a clock was wrong
+        self._erasure = erasure or Erasure(oldest_s, KEYS_END)
         self.shrinkage = Shrinkage(shrunk)
         self._swept = swept
         """The key at which the sweep continues; KEYS_END if there is no sweep."""
         self._sweep_check_s = monotonic_s()
         self._running: PendingDeletes | None = None
         saved_bytes = shrunk + sum([each.freed_bytes for each in deletes])
-        self._saved_bytes: int | None = saved_bytes if deletes else None
+        self._saved_bytes: int | None = saved_bytes if deletes and erasure else None
         """The total of the saved estimates; None if there are none, or they are outdated."""
         self._lock = Lock()
         """Guards the estimates, because any thread may call `save`."""
@@ -125,7 +133,7 @@ class Reclaimer:
         """The size of the values deleted since the last successful step."""
         self._files_read_s = monotonic_s() - CHECK_INTERVAL_S
         self._step_due_s = monotonic_s() + CHECK_INTERVAL_S
-        self._spare_time_from_s = monotonic_s() + SPARE_TIME_PAUSE_S
+        self._spare_time_from_s = self._erase_from_s = monotonic_s() + SPARE_TIME_PAUSE_S
         self._stopping = Event()
         self._thread = Thread(target=self._run, name="kvstore-reclaim", daemon=True)
 
@@ -158,7 +166,8 @@ class Reclaimer:
             shrunk = self.shrinkage.size
             total = shrunk + sum([each.freed_bytes for each in deletes])
             if self._saved_bytes is None or abs(total - self._saved_bytes) > _UNSAVED_BYTES_MAX:
-                save_garbage(self._folder, deletes or [NO_DELETES], shrunk, self._swept)
+                rows = deletes or [NO_DELETES]
+                save_garbage(self._folder, rows, shrunk, self._swept, self._erasure)
                 self._saved_bytes = total
 
     def _run(self) -> None:
@@ -196,7 +205,8 @@ class Reclaimer:
         """Compacts one range if any is due, and returns the seconds to pause afterwards."""
         began_s = self._monotonic_s()
         with self._lock:
-            deletes = self._running = self._take_due(began_s)
+            erased = self._take_for_erasure(began_s)
+            deletes = self._running = erased or self._take_due(began_s)
         if deletes is None:
             worked_s, self._worked_s = self._worked_s, 0.0
             return min(PAUSE_S_MAX, max(CHECK_INTERVAL_S, worked_s * _PAUSE_RATIO))
@@ -205,6 +215,8 @@ class Reclaimer:
         except (KVStoreError, OSError):
             with self._lock:
                 self._running = None
+                if erased:  # other steps may free the space that this one lacks
+                    self._erase_from_s = self._monotonic_s() + _ERASURE_RETRY_S
                 if deletes.freed_bytes:
                     self._garbage.add(deletes)
             if self._is_worth_reopening():
@@ -215,11 +227,15 @@ class Reclaimer:
             if deletes.start <= self._swept < deletes.end:
                 self._swept = deletes.end
                 self.shrinkage.growth = min(0, self.shrinkage.growth)  # new data are in the files
+            if erased:
+                self._erasure = self._erasure._replace(next_key=min(erased.end, KEYS_END))
             self._garbage.set_files(self._engine.table_files())
         now_s = self._monotonic_s()
         took_s = now_s - began_s
         self._worked_s += took_s
         self._spare_time_from_s = now_s + max(SPARE_TIME_PAUSE_S, took_s * _SPARE_TIME_PAUSE_RATIO)
+        if erased:
+            self._erase_from_s = self._spare_time_from_s
         return took_s
 
     def _is_worth_reopening(self) -> bool:
@@ -232,6 +248,17 @@ class Reclaimer:
         reserve = self._reserve_bytes
         return self._deleted_bytes >= reserve // 2 and self._free_bytes() < reserve + reserve // 4
 
+    def _take_for_erasure(self, now_s: float) -> PendingDeletes | None:
+        """Begins an erasure if one is due, and returns its next range unless it has to pause."""
+        if now_s < self._erase_from_s or self._free_bytes() < 2 * self._reserve_bytes:
+            return None
+        if self._erasure.next_key == KEYS_END:
+            # A wall clock that was once far ahead must not postpone the erasure.
+            if abs(self._wall_s() - self._erasure.began_s) < ERASURE_INTERVAL_S:
+                return None
+            self._erasure = Erasure(self._wall_s(), b"")
+        return self._garbage.take_next_file(self._erasure.next_key)
+
     def _take_due(self, now_s: float) -> PendingDeletes | None:
         free = self._free_bytes()
         if free < self._reserve_bytes // 2:
@@ -241,7 +268,7 @@ class Reclaimer:
         if deletes is None and self._should_sweep(now_s):
             return self._garbage.next_of_sweep(self._swept, min(STEP_BYTES, free // 2))
         if deletes is None and not needs_space and now_s >= self._spare_time_from_s:
-            return self._garbage.take_for_spare_time(self._wall_s() - FILE_AGE_S_MAX)
+            return self._garbage.take_for_spare_time()
         return deletes
 
     def _should_sweep(self, now_s: float) -> bool:

@@ -15,10 +15,10 @@ from kvstore.cluster.ids import GroupId
 from kvstore.errors import ResourceExhausted
 from kvstore.storage.apply import applier
 from kvstore.storage.apply.header_cache import HeaderCache
-from kvstore.storage.engine.garbage import GarbageTracker, TableFile
+from kvstore.storage.engine.garbage import KEYS_END, GarbageTracker, TableFile
 from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.engine.reclaimer import (
-    FILE_AGE_S_MAX,
+    ERASURE_INTERVAL_S,
     PAUSE_S_MAX,
     STEP_BYTES,
     Compactable,
@@ -42,14 +42,14 @@ def key(number: int, section: Keyspace = Keyspace.DATA) -> bytes:
 class ReclaimerDriver:
     """Drives a reclaimer as its thread would."""
 
-    def __init__(self, engine: Compactable, wall_s: float = 0.0) -> None:
+    def __init__(self, engine: Compactable, wall_s: float = 0.0, folder: str = os.devnull) -> None:
         self.now_s = 0.0
         self.free_bytes = 1 << 40
         self.reclaimer = Reclaimer(
             engine,
             lambda: self.free_bytes,
             RESERVE_BYTES,
-            os.devnull,  # nothing can be saved there
+            folder,  # by default, nothing can be saved
             monotonic_s=lambda: self.now_s,
             wall_s=lambda: wall_s + self.now_s,
         )
@@ -140,11 +140,42 @@ def test_scattered_deletes_wait_until_their_files_are_weeks_old(
             fake.delete(range(day, 10 * ENTRIES, ENTRIES))
         fake.clock.run(DAY_S, step_s=DAY_S)
     assert fake.compacted == []
-    fake.clock.now_s = FILE_AGE_S_MAX
+    fake.clock.now_s = ERASURE_INTERVAL_S
     fake.clock.run(500, step_s=5)
     assert 1 <= len(fake.compacted) <= 5, "old files take 1% of the time"
     fake.clock.run(25 * DAY_S - fake.clock.now_s, step_s=600)
     assert fake.files_of_steps() == [[file] for file in range(100)]
+
+
+def test_all_keys_are_compacted_in_time_although_rocksdb_keeps_the_files_young(tmp_path) -> None:
+    """RocksDB may rewrite a file without the tombstones that lie in higher levels."""
+    fake = FakeEngine()
+    for day in range(50):  # the node restarts daily, also in the middle of an erasure
+        fake.written_s = [day * DAY_S] * 100
+        fake.clock = ReclaimerDriver(fake, day * DAY_S, str(tmp_path))
+        fake.clock.run(DAY_S, step_s=DAY_S / 60)
+        fake.clock.reclaimer.save()
+    assert fake.files_of_steps() == 2 * [[file] for file in range(100)]
+    starts, ends = zip(*fake.compacted[:100], strict=True)
+    assert (*starts, KEYS_END) == (b"", *ends), "higher levels have keys between the deepest files"
+
+
+def test_a_file_that_is_older_than_the_saved_erasure_brings_the_next_one_forward(tmp_path) -> None:
+    fake = FakeEngine()
+    fake.written_s = [ERASURE_INTERVAL_S] * 100
+    ReclaimerDriver(fake, ERASURE_INTERVAL_S, str(tmp_path)).run(60)
+    assert fake.compacted == []
+    fake.written_s[7] = 0
+    ReclaimerDriver(fake, ERASURE_INTERVAL_S, str(tmp_path)).run(60)
+    assert fake.compacted
+
+
+def test_profitable_compactions_leave_time_for_the_erasure(fake: FakeEngine) -> None:
+    fake.clock.now_s = ERASURE_INTERVAL_S
+    for _ in range(220):
+        fake.delete(range(0, ENTRIES, 2))
+        fake.clock.run(50, step_s=10)
+    assert {file for step in fake.files_of_steps() for file in step} == set(range(100))
 
 
 @pytest.mark.parametrize(("free_bytes", "steps_max"), [(1 << 40, 0), (RESERVE_BYTES, 10)])
