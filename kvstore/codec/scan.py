@@ -227,12 +227,12 @@ def decode_page(data: bytes) -> Page:
     return Page(keys, records, bool(data[1]), revision, count)
 
 
-def encode_sizes(records: Sequence[bytes]) -> list[bytes]:
+def pack_sizes(records: Sequence[bytes]) -> list[bytes]:
     """Returns what stands for the stored `records` in a scan of sizes."""
     return [_SIZE.pack(len(each) - HEADER_BYTES, record_expiry_ms(each)) for each in records]
 
 
-def decode_sizes(sizes: Sequence[bytes]) -> tuple[Sequence[int], bytes]:
+def unpack_sizes(sizes: Sequence[bytes]) -> tuple[Sequence[int], bytes]:
     """Returns the lengths of the values in a page of sizes, and for each 1 if it has a TTL or 0."""
     joined = b"".join(sizes)
     return unpack("<" + "Ix" * len(sizes), joined), joined[_SIZE.size - 1 :: _SIZE.size]

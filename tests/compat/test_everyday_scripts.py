@@ -29,7 +29,7 @@ REASONS = {
 NOT_IN_THE_SCRIPT = {
     # These only read.
     *("get", "ttl", "scan", "count", "watch", "history", "status", "top", "hot", "locate", "nodes"),
-    *("explain", "health", "inspect", "node ok-to-stop", "rebalance status", "user list"),
+    *("du", "explain", "health", "inspect", "node ok-to-stop", "rebalance status", "user list"),
     *("role list", "local logs"),
     # These run until they are stopped.
     *("serve", "redis", "http", "dashboard", "mirror", "shell"),

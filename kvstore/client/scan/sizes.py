@@ -24,7 +24,7 @@ from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan_part import LivePageSource, discard
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.levels import FEATURES_0_16
-from kvstore.codec.scan import Page, Scan, decode_sizes, prefix_end
+from kvstore.codec.scan import Page, Scan, prefix_end, unpack_sizes
 
 REDIS_PAGES: Final = b"/\xff\xff"
 """Ends the prefix of the pages of a Redis database's large collections (redis/core/layout.py)."""
@@ -77,7 +77,7 @@ class _Sums:
 
     def add(self, page: Page) -> None:
         keys, children, first = page.keys, self._children, 0
-        values, has_ttls = decode_sizes(page.records)
+        values, has_ttls = unpack_sizes(page.records)
         sizes = list(map(add, map(len, keys), values))
         self.total = list(map(add, self.total, (len(keys), sum(sizes), has_ttls.count(0))))
         while first < len(keys):

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvstore.cluster.ids import Index, Term
-from kvstore.codec.scan import Page, Scan, encode_sizes
+from kvstore.codec.scan import Page, Scan, pack_sizes
 from kvstore.storage.engine.engine import Engine, EngineView
 from kvstore.storage.state.expiry import unexpired_page
 
@@ -97,7 +97,7 @@ def read_page(
         return Page([key[prefix_length:] for key in found[-1:]], (), more, revision, len(found))
     keys = [key[prefix_length:] for key in found]
     records = [] if keys_only else unexpired.values[:limit]
-    return Page(keys, encode_sizes(records) if scan.sizes else records, more, revision)
+    return Page(keys, pack_sizes(records) if scan.sizes else records, more, revision)
 
 
 class PartitionView:

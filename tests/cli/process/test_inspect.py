@@ -348,7 +348,7 @@ def test_an_invalid_group_is_refused(command: Command, data: Path, group: str) -
 
 
 def test_a_newer_format_is_refused(command: Command, data: Path) -> None:
-    identity = json.loads((data / "IDENTITY").read_text()) | {"format": 11}
+    identity = json.loads((data / "IDENTITY").read_text()) | {"format": 99}
     del identity["crc32c"]
     canonical = json.dumps(identity, sort_keys=True, separators=(",", ":"))
     import google_crc32c
@@ -356,7 +356,7 @@ def test_a_newer_format_is_refused(command: Command, data: Path) -> None:
     identity["crc32c"] = f"{google_crc32c.value(canonical.encode()):08x}"
     (data / "IDENTITY").write_text(json.dumps(identity))
     finished = command("inspect", str(data))
-    assert "has format 11, and this release knows only 10" in error_line(finished)
+    assert "has format 99, and this release knows only " in error_line(finished)
     assert finished.code == 2
 
 

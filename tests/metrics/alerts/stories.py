@@ -281,7 +281,7 @@ def a_full_copy_does_not_end(scene):
     scene.add("mirror", mirror_lines(scene.s, lag_seconds=None, consistent=False))
 
 
-@story(12, "StandbyLacksUsers")
+@story(17, "StandbyLacksUsers")
 def the_mirror_is_no_admin(scene):
     scene.add("mirror", mirror_lines(follows_users=False))
 

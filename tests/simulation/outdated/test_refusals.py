@@ -125,7 +125,8 @@ def test_a_rolled_back_node_elects_no_stale_node_even_after_its_own_restart(node
         site.start(copy, *stale)
         assert get(site, timeout_s=8) is None
         assert "Start any node that is down" in status_text(site)
-        status = site.admin.run(site.admin.kv.status())
+        command = site.program(timeout_s=30)  # a running client may know a newer map
+        status = command.run(command.kv.status())
         assert node_state(status, status.nodes[0]) == "outdated"
         assert not status.badly_linked_nodes
         assert has_kept_its_data(copy)
