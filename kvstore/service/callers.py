@@ -82,13 +82,16 @@ class CallerTracker:
 
     def report(self, user: str | None) -> pb.CallersResponse:
         """Returns the busiest callers of `user`, or of all users."""
-        since_s, total = self._now_s() - PERIODS * PERIOD_S, _Loads()
+        since_s, total, work = self._now_s() - PERIODS * PERIOD_S, _Loads(), 0
         for began_s, loads in self._periods:
             for caller, load in loads.items() if began_s >= since_s else ():
+                work += load.work
                 if user in (None, caller[1]):
                     total.setdefault(caller, CallerLoad()).add(load)
         _keep_heaviest(total, REPORTED_MAX)
-        return pb.CallersResponse(callers=[_message(*each) for each in total.items()])
+        return pb.CallersResponse(
+            callers=[_message(*each) for each in total.items()], total_work=work
+        )
 
     def _begin_period(self) -> None:
         now_s = self._now_s()

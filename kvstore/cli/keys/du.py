@@ -38,12 +38,13 @@ def add_du(parser: Parser) -> None:
     USAGE tells the size of each.
 
     JSON: {"total": {"prefix", "keys", "bytes", "keys_without_ttl"}, "children": […],
-    "largest_keys": [{"key", "bytes"}], "partial"}. The keys without a further separator are the
-    child that has the prefix of the total.
+    "largest_keys": [{"key", "bytes"}], "partial"}. The keys without a further separator, which the
+    text calls "(other-keys)", are the child that has the prefix of the total.
     """
     parser.prefix_option()
     parser.option("--separator S", "What ends a child. [default: /]", argument_bytes)
-    parser.option("--limit N", "How many children and keys.", integer(), default=10)
+    parser.option("--limit N", "How many children and keys.", integer(1), default=10)
+    parser.extra_argument_hint = "--prefix {}"
     parser.set_defaults(run=_du, prefix=b"")
 
 
@@ -110,9 +111,9 @@ def _name(child: PrefixSize, found: Sizes) -> str:
     from kvstore.client.scan.sizes import REDIS_PAGES  # noqa: PLC0415 - not for --help
 
     if child.prefix == found.total.prefix:
-        return f"{to_cell(child.prefix)}(keys without a separator)"
+        return f"{to_cell(child.prefix)}(other-keys)"
     if child.prefix.endswith(REDIS_PAGES):
-        return f"{to_cell(child.prefix.removesuffix(REDIS_PAGES))}/(large Redis collections)"
+        return f"{to_cell(child.prefix.removesuffix(REDIS_PAGES))}/(large-collections)"
     return to_cell(child.prefix)
 
 

@@ -48,7 +48,7 @@ class Caller:
     bytes: int
     """The size of requests and results."""
     share: float
-    """A rough estimate of the caller's share of the work of all visible callers, from 0 to 1."""
+    """A rough estimate of the caller's share of the work of all users' callers, from 0 to 1."""
 
 
 async def fetch_callers(
@@ -58,10 +58,11 @@ async def fetch_callers(
     check_limit(limit)
     request = pb.CallersRequest()
     rows = defaultdict[tuple[str, str, str, str], list[pb.Caller]](list)
-    for response in await ask_all(connections, cluster_map, CALLERS, request, timeout_s, "callers"):
+    responses = await ask_all(connections, cluster_map, CALLERS, request, timeout_s, "callers")
+    for response in responses:
         for each in response.callers:
             rows[each.program, each.host, each.user, each.address].append(each)
-    work = max(1, sum(each.work for same in rows.values() for each in same))
+    work = max(1, sum(each.total_work for each in responses))
     callers = [
         Caller(
             *identity,

@@ -58,8 +58,8 @@ class UserFollower:
         """How many entries of each kind the target has got."""
         self._source, self._target, self._warn = source, target, warn
         self._original = Access()
-        self._followed: tuple[int, int] | None = None
-        """The version of the source's users that the target has, and the target's recovery."""
+        self._followed: tuple[int, int, int] | None = None
+        """The versions of both clusters' users when they last agreed, and the target's recovery."""
         self._now_s = asyncio.get_running_loop().time
         self._due_s = self._now_s()
 
@@ -87,10 +87,14 @@ class UserFollower:
             self.problem, self._due_s = str(problem), self._now_s() + RETRY_EVERY_S
 
     async def read(self) -> bool:
-        """Reads the source's users, and returns whether the target may lack a change."""
+        """Reads both clusters' users, and returns whether either has changed them."""
         with label_errors("source"):
             self._original = await UserManager(self._source, _TIMEOUT_S).export()
-        return bool(self._original.epoch) and self._followed != self._version()
+        if not self._original.epoch:
+            return False
+        with label_errors("target"):
+            present = await UserManager(self._target.client, _TIMEOUT_S).export()
+        return self._followed != self._version(present)
 
     async def follow(self, for_s: float = math.inf) -> None:
         """Changes the target's users, and leaves the rest to the next call after `for_s`. Can be
@@ -119,6 +123,8 @@ class UserFollower:
                 epoch = changed
                 if removes:
                     self._warn(f"removed {entry} from the target, as in the source")
+                elif self._followed and self._followed[0] == self._original.epoch:
+                    self._warn(f"put back {entry} in the target: make changes only in the source")
                 else:
                     self.added[entry.kind] += 1
                 if self._now_s() >= until_s:
@@ -126,7 +132,7 @@ class UserFollower:
             await manager.wait_until_propagated(epoch)
         if refusal is not None:
             raise refusal
-        self._followed = self._version()
+        self._followed = self._version(present)
 
     async def add_missing(self) -> None:
         """Adds only the users and roles whose names are unused in the target."""
@@ -135,8 +141,8 @@ class UserFollower:
         self.added["user"] += len(self._original.users.keys() - own.users)
         self.added["role"] += len(self._original.roles.keys() - own.roles)
 
-    def _version(self) -> tuple[int, int]:
-        return self._original.epoch, self._target.state.target_recovery_index
+    def _version(self, present: Access) -> tuple[int, int, int]:
+        return self._original.epoch, present.epoch, self._target.state.target_recovery_index
 
     async def _save_comparison(self, present: Access) -> FollowedUsers:
         state = self._target.state

@@ -50,7 +50,7 @@ def test_every_kind_of_caller_appears_and_the_pages_of_collections_are_one_row(a
         channel.unary_unary("/kvstore.v1.KV/Get")(pb.GetRequest(key=b"key").SerializeToString())
     lines = at_cluster("du", "--prefix", "redis/0/", "--separator", ":").out.decode().splitlines()
     assert [each.split()[1] for each in lines if each.startswith("prefix")] == [
-        r"redis/0/(large\x20Redis\x20collections)",
+        "redis/0/(large-collections)",
         "redis/0/user:",
     ]
 

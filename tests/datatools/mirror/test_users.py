@@ -179,6 +179,30 @@ def test_a_user_whom_the_mirror_has_added_just_before_its_end_is_removed_later(s
     assert b.names == set()
 
 
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_mistaken_change_of_a_shared_role_or_user_in_the_standby_is_put_back(
+    sites, a, b, is_running
+):
+    a.add("web")
+    sites.run(a.manager.set_role(Role("app", read=(b"app/",))))
+    mirror = sites.mirror()
+    mirror.catch_up()
+    if not is_running:
+        mirror.end_process()
+    sites.run(b.manager.set_role(Role("app", read=(b"",))))
+    b.remove("web")
+    if is_running:
+        follow(sites, mirror)
+        assert [each.split(" in ")[0] for each in mirror.warnings] == [
+            "put back role app",
+            "put back user web",
+        ]
+    else:
+        sites.run(a.manager.set_role(Role("app", read=(b"app/img/",))))
+        sites.mirror_once()
+    assert sites.run(following.compare_users(sites.kv.a, sites.kv.b)) == []
+
+
 def test_a_mirror_of_a_prefix_leaves_the_users_alone(sites, a, b):
     a.add("web")
     sites.mirror_once(b"app/")

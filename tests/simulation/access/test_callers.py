@@ -121,3 +121,4 @@ def test_only_an_admin_sees_the_callers_of_other_users(site):
         each.run(each.kv.get("t/key"))
     seen = [{*callers_of(each)} for each in (app, tenant, boss)]
     assert seen == [{"app"}, {"tenant"}, {"app", "tenant"}]
+    assert callers_of(tenant)["tenant"].share == callers_of(boss)["tenant"].share < 0.6

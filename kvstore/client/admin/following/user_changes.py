@@ -74,8 +74,13 @@ def entries_of(access: Access) -> dict[bytes, Entry]:
 
 def compared(known: FollowedUsers, source: Access, standby: Access) -> FollowedUsers:
     """Returns what is known once both clusters have been seen with these users."""
-    original, present = entries_of(source).keys(), entries_of(standby).keys()
-    shared = present & {*known.shared, *known.arriving, *original}
+    original, entries = entries_of(source).keys(), entries_of(standby)
+    present, before = entries.keys(), {*known.shared}
+    shared = present & {*before, *known.arriving, *original}
+    # A role that the clusters once agreed on stays shared, whoever changes it. Its name says so.
+    for digest, entry in entries.items():
+        if entry.kind == "role" and (digest in shared or _digest(str(entry)) in before):
+            shared |= {digest, _digest(str(entry))}
     missing = original - present
     return FollowedUsers(
         shared=tuple(sorted(shared)),

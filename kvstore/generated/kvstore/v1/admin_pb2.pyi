@@ -72,10 +72,12 @@ class CallersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class CallersResponse(_message.Message):
-    __slots__ = ("callers",)
+    __slots__ = ("callers", "total_work")
     CALLERS_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_WORK_FIELD_NUMBER: _ClassVar[int]
     callers: _containers.RepeatedCompositeFieldContainer[Caller]
-    def __init__(self, callers: _Optional[_Iterable[_Union[Caller, _Mapping]]] = ...) -> None: ...
+    total_work: int
+    def __init__(self, callers: _Optional[_Iterable[_Union[Caller, _Mapping]]] = ..., total_work: _Optional[int] = ...) -> None: ...
 
 class Caller(_message.Message):
     __slots__ = ("program", "host", "user", "address", "calls", "keys", "scanned_keys", "size", "work")
