@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 _VALUES_MAX: Final = 8
 """How many values a registration remembers while its updates have unknown outcomes."""
+_RETRY_S_MAX: Final = 10.0
+"""The longest pause after a failed renewal. The key may have expired in an outage."""
 
 
 class Registration(Generic[V]):
@@ -174,7 +176,7 @@ class Registration(Generic[V]):
         problem: KVStoreError | None = None
         is_ours = True
         while not isinstance(problem, ClientClosed):
-            await asyncio.sleep(third_s if problem is None else third_s / 10)
+            await asyncio.sleep(third_s if problem is None else min(third_s / 10, _RETRY_S_MAX))
             try:
                 was_ours, is_ours = is_ours, await self._renew(min(self._ttl_s, TIMEOUT_S_MAX))
                 if was_ours and not is_ours:
