@@ -23,7 +23,7 @@ from hypothesis import strategies as st
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import encode_list
-from kvstore.codec.change import Action, ChangeStatus, Mutation, encode_change
+from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.limits import (
     KEY_BYTES_MAX,
@@ -32,7 +32,6 @@ from kvstore.codec.limits import (
     Limits,
 )
 from kvstore.codec.read_level import encode_level_read
-from kvstore.codec.results import decode_results
 from kvstore.codec.routing import key_hash
 from kvstore.codec.scan import Scan, ViewAction, encode_scan
 from kvstore.codec.tokens import CURSOR_CHARACTERS_MAX
@@ -41,7 +40,6 @@ from kvstore.codec.transaction import (
     Operations,
     PartitionTransaction,
     encode_transaction,
-    retry_reason,
 )
 from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
@@ -352,8 +350,8 @@ def sections(more: int) -> dict[str, tuple[int, bytes]]:
     scan = Scan(b"a" * (RANGE_BOUND_BYTES_MAX + more), None, 0, 1)
     return {
         "puts": command(OperationKind.PUT, b"v", count),
-        "changes": command(OperationKind.CHANGE, CHANGE, count),
-        "small transactions": transactions(SECTION_OPERATIONS_MAX // 2 + more, 1),
+        "changes": command(OperationKind.CHANGE, CHANGE, COMPLEX_WEIGHT_MAX + more),
+        "small transactions": transactions(COMPLEX_WEIGHT_MAX // 2 + more, 1),
         "large transactions": transactions(COMPLEX_WEIGHT_MAX // 1024 + more, 1023),
         "read": (pb.SECTION_KIND_READ, encode_list([KEY] * count)),
         "session read": (pb.SECTION_KIND_READ_SESSION, encode_level_read(0, [KEY] * count)),
@@ -371,18 +369,10 @@ def test_a_section_at_its_limit_is_denied_without_a_stall_or_else_executed(nodes
 
 
 def test_a_section_past_its_limit_is_refused_without_a_stall(nodes: Nodes) -> None:
-    past = [each for name, each in sections(1).items() if "transactions" not in name]
-    response = nodes.batch(past)
+    response = nodes.batch(list(sections(1).values()))
     assert set(response.statuses) == {pb.SECTION_STATUS_INVALID}
-    limits = (str(SECTION_OPERATIONS_MAX), str(RANGE_BOUND_BYTES_MAX))
+    limits = [*map(str, (SECTION_OPERATIONS_MAX, COMPLEX_WEIGHT_MAX, RANGE_BOUND_BYTES_MAX))]
     assert all(any(limit in details for limit in limits) for details in response.details)
-
-
-def test_transactions_past_the_limit_of_a_section_are_postponed(nodes: Nodes) -> None:
-    call = batch_of([sections(1)["large transactions"]])
-    (result,) = pb.BatchResponse.FromString(nodes.call(BATCH, call).response).results
-    reasons = [retry_reason(OperationKind.TRANSACTION, e) for e in decode_results(result).extras]
-    assert (set(reasons[:-1]), reasons[-1]) == ({None}, ChangeStatus.BUSY)
 
 
 def test_a_list_of_a_million_entries_is_refused_by_its_count(nodes: Nodes) -> None:

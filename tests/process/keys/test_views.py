@@ -115,7 +115,7 @@ WRITES = {
 }
 """Each write, and what it leaves under the key `a`, or under `new` if it uses that."""
 OTHERS = {"encode", "decode", "run", "watch", "snapshot_and_watch", "live", "lock", "campaign"}
-OTHERS |= {"register", "locate", "index_of", "hot_keys", "backup"}
+OTHERS |= {"register", "locate", "index_of", "hot_keys", "callers", "sizes", "backup"}
 
 
 async def others(kv, c):
@@ -149,10 +149,14 @@ async def others(kv, c):
             txn.delete_range(prefix=c.folder)
         assert (c.has(c.a), await view.lock(c.new).holder()) == (None, b"me")
     assert (await view.locate(c.a)).partition == c.raw.locate(c.stored(c.a)).partition
+    await view.put(c.b, c.one)
+    assert c.b in dict((await view.sizes(prefix=c.folder)).largest_keys)
     assert view.index_of(c.a) == kv.index_of(c.stored(c.a)) > 0
     if c.prefix:
         with pytest.raises(InvalidArgument, match="covers the whole cluster"):
             await view.hot_keys()
+        with pytest.raises(InvalidArgument, match="covers the whole cluster"):
+            await view.callers()
         with pytest.raises((InvalidArgument, AttributeError), match="backup"):
             await anext(view.backup(0))
 
