@@ -41,3 +41,4 @@ def mark_nightly(items: Iterable[pytest.Item]) -> None:
         if listed <= cases.keys():
             for case in cases.keys() - listed:
                 cases[case].add_marker("nightly")
+                cases[case].add_marker("slow")  # or `make test` would run it
