@@ -29,7 +29,7 @@ from kvstore.client.transport.channel import DirectChannel
 from kvstore.generated.kvstore.v1.kv_pb2 import GetRequest, GetResponse
 from kvstore.net.http2.handler import Handler
 from kvstore.net.methods import Method
-from kvstore.service.server import NodeServer
+from kvstore.server.service.server import NodeServer
 from kvstore.system.machine import new_event_loop
 
 _GET: Final = Method(GetRequest, GetResponse)

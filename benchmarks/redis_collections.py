@@ -24,8 +24,8 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import cpu_seconds_of
 from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import Client, LocalCluster
-from kvstore.redis.core.replies import encode
-from kvstore.redis.tree.layout import RESERVED
+from kvstore.gateways.redis.core.replies import encode
+from kvstore.gateways.redis.tree.layout import RESERVED
 
 SMALL: Final = 100
 FILL_STEP: Final = 250_000

@@ -2,7 +2,7 @@
 
 A file is written under a temporary name, synced and renamed. Then its directory is synced. A node
 takes these steps through its `FileSystem`, so that the simulator can cut the power between them
-(node/datadir/checksummed_file.py). All functions raise OSError.
+(server/node/datadir/checksummed_file.py). All functions raise OSError.
 
 Files that belong together, such as a key and its certificate, are switched through one symbolic
 link, so that every reader finds a matching pair after a crash, and each renewal still has a new

@@ -21,7 +21,7 @@ from hypothesis import HealthCheck, settings
 from kvstore.cli.fast import short_call
 from kvstore.cli.main import main
 from kvstore.local import LocalCluster, plan
-from kvstore.service.auth.caller_context import CALLER_CONTEXT
+from kvstore.server.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.system import machine
 from tests.compat import released
 from tests.support import (

@@ -19,7 +19,7 @@ from kvstore.operations import operation
 from kvstore.operations.operation import WRITE_TYPES, Write, method_name, result_name
 from kvstore.proof.judge.call import Feature, KeyAccess
 from kvstore.proof.workloads.mixed import writes
-from kvstore.service.rpc.handlers import KV
+from kvstore.server.service.rpc.handlers import KV
 from tests.process.keys import test_views
 from tests.process.security import test_permission_matrix
 

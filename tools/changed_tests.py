@@ -51,6 +51,8 @@ def _tests_of(path: str) -> str | None:
         if path.startswith(prefix):
             return tests
     if top in ("kvstore", "tests"):
+        # The tests have no folders for these two groups of packages.
+        rest = rest.removeprefix("server/").removeprefix("gateways/")
         folder = f"tests/{rest.partition('/')[0]}"
         # Code without tests of its own, such as errors.py or tests/support, is used everywhere.
         return folder if any((ROOT / folder).rglob("test_*.py")) else ALL

@@ -13,15 +13,15 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.codec import limits
-from kvstore.node.settings.memory import memory_plan
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.replica import old_results
-from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.reads import scan_views
-from kvstore.replica.snapshot import partials
 from kvstore.security import access, certificates
-from kvstore.service import request_limits
-from kvstore.service.kv.watch_quotas import UnreadMessages
+from kvstore.server.node.settings.memory import memory_plan
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.replica import old_results
+from kvstore.server.replica.admission import AdmissionLimits
+from kvstore.server.replica.reads import scan_views
+from kvstore.server.replica.snapshot import partials
+from kvstore.server.service import request_limits
+from kvstore.server.service.kv.watch_quotas import UnreadMessages
 
 TEMPLATE: Final = Path(__file__).with_name("limits_page.txt")
 TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "limits.md"

@@ -6,9 +6,9 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from kvstore.metrics.catalogue import FAMILIES
-from kvstore.metrics.families import MetricFamily
-from kvstore.metrics.services import BackupMetrics, Description, MirrorMetrics
+from kvstore.server.metrics.catalogue import FAMILIES
+from kvstore.server.metrics.families import MetricFamily
+from kvstore.server.metrics.services import BackupMetrics, Description, MirrorMetrics
 
 TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "metrics.md"
 MARK: Final = "<!-- from here on written by tools/generate_metrics_page.py -->\n"

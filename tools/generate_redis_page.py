@@ -14,9 +14,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kvstore.cli.process.redis_monitoring import METRICS
-from kvstore.redis.commands.missing import TOPICS
-from kvstore.redis.core.command import RedisCommand
-from kvstore.redis.server.gateway import ALL_COMMANDS
+from kvstore.gateways.redis.commands.missing import TOPICS
+from kvstore.gateways.redis.core.command import RedisCommand
+from kvstore.gateways.redis.server.gateway import ALL_COMMANDS
 
 PAGE = Path(__file__).parent.parent / "docs" / "reference" / "redis-commands.md"
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli.process.serve import SettingOption, setting_options
-from kvstore.node.settings.memory import MemoryPlan, memory_plan
-from kvstore.node.settings.settings import NodeSettings
+from kvstore.server.node.settings.memory import MemoryPlan, memory_plan
+from kvstore.server.node.settings.settings import NodeSettings
 
 _ROOT: Final = Path(__file__).resolve().parent.parent
 TARGET: Final = _ROOT / "docs" / "reference" / "settings.md"

@@ -26,10 +26,10 @@ import yaml
 import kvstore
 import kvstore.local
 from kvstore.cli.commands import is_group, parser_of, subcommands
-from kvstore.http.openapi import openapi_document
-from kvstore.metrics.catalogue import FAMILIES
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.redis.server.gateway import ALL_COMMANDS
+from kvstore.gateways.http.openapi import openapi_document
+from kvstore.gateways.redis.server.gateway import ALL_COMMANDS
+from kvstore.server.metrics.catalogue import FAMILIES
+from kvstore.server.node.settings.settings import NodeSettings
 
 Surface = dict[str, Any]
 

@@ -1,6 +1,6 @@
 """Prints the changes that mutmut makes to a module, and that the given tests do not notice.
 
-    python -m tools.surviving_mutants kvstore/service/overload.py tests/service
+    python -m tools.surviving_mutants kvstore/server/service/overload.py tests/service
 
 mutmut takes its module and tests only from pyproject.toml, so it runs in a copy of the checkout.
 """

@@ -22,7 +22,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
-from kvstore.service.rpc.listener import raise_open_files_limit
+from kvstore.server.service.rpc.listener import raise_open_files_limit
 
 VALUE_BYTES: Final = 256
 STARTS_AT_ONCE: Final = 8

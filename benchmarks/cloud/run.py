@@ -37,10 +37,10 @@ from benchmarks.large.data import Dataset
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, write_report
-from kvstore.node.settings.memory import memory_plan
-from kvstore.node.settings.settings_sources import load_settings
 from kvstore.parsing.values import parse_size, split_list
 from kvstore.proof.chaos.slow_reads import why_reads_cannot_be_slowed
+from kvstore.server.node.settings.memory import memory_plan
+from kvstore.server.node.settings.settings_sources import load_settings
 
 PARTS: Final = ("etcd", "builds", "silences")
 _STORES: Final = ("kvstore", "other", "etcd")

@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from benchmarks.support.report import median_or_zero
 from kvstore.proof.bench.workloads import key_of
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.machine import new_event_loop
 
 _TIMES: Final = 2000

@@ -22,7 +22,7 @@ def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
     path = expand_home(Path(explicit_path)) if explicit_path else Path(default_config_path())
     if not explicit_path and not path.is_file():
         return path, {}
-    from kvstore.node.settings.settings_file import read_settings  # noqa: PLC0415 - few have the file
+    from kvstore.server.node.settings.settings_file import read_settings  # noqa: PLC0415 - few have the file
 
     found = {name.replace("_", "-"): value for name, value in read_settings(path).items()}
     if unknown := sorted(found.keys() - set(names)):

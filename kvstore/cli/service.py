@@ -15,10 +15,10 @@ from typing import Final
 from kvstore.cli.service_certificates import ServiceCertificates
 from kvstore.console.printing import print_message
 from kvstore.errors import CannotStartYet, ConfigurationError, ResourceExhausted, Unavailable
-from kvstore.metrics.http_port import METRICS_TYPE, HttpPort, probe_response, text_response
-from kvstore.metrics.services import ServiceMetrics
 from kvstore.net.http1 import HttpResponse
 from kvstore.security.tls import Tls
+from kvstore.server.metrics.http_port import METRICS_TYPE, HttpPort, probe_response, text_response
+from kvstore.server.metrics.services import ServiceMetrics
 from kvstore.system.file_errors import FileErrorKind, classify_error
 
 _EXIT_TERMINATED: Final = 128 + signal.SIGTERM

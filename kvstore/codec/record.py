@@ -5,7 +5,7 @@ u8 format = 1 | u64 version | u64 create revision | u64 mod revision | u64 expir
 ```
 
 Nodes respond to reads with the stored bytes, and the client decodes them. `expiry` is on the
-partition's clock (storage/state/expiry.py), and is 0 if the key has no TTL.
+partition's clock (server/storage/state/expiry.py), and is 0 if the key has no TTL.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ def new_node(
 
 def was_admitted(folder: Path, node: LocalNode) -> bool:
     """Returns whether the new `node` has a commit log, which it creates once it is a member."""
-    from kvstore.node.datadir.directory_layout import LOG_FOLDER  # noqa: PLC0415 - slow to load
+    from kvstore.server.node.datadir.directory_layout import LOG_FOLDER  # noqa: PLC0415 - slow to load
 
     return (folder / node.node_id / DATA_FOLDER / LOG_FOLDER).exists()
 

@@ -1,6 +1,6 @@
 """A node's TLS and authentication requirements, and how the node inherits unspecified ones.
 
-This module is pure. `kvstore/node/inheritance.py` asks the other nodes what they require.
+This module is pure. `kvstore/server/node/inheritance.py` asks the other nodes what they require.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ class Clock(Protocol):
     """The source of time for a node, which tests and the simulation replace.
 
     Two guarantees depend on it: the staleness of a replica uses the monotonic clock
-    (replica/reads/follower_reads.py), and leases use `boot_us` (cluster/raft/lease.py).
+    (server/replica/reads/follower_reads.py), and leases use `boot_us` (cluster/raft/lease.py).
     """
 
     def monotonic_s(self) -> float:

@@ -17,7 +17,7 @@ import pytest
 
 from kvstore import AsyncClient, KVStoreError, LocalCluster, Unavailable
 from kvstore.local.processes import ProcessState
-from kvstore.node.datadir.damage_mark import DAMAGED_NAME
+from kvstore.server.node.datadir.damage_mark import DAMAGED_NAME
 from tests.support.agreement import wait_until_all_agree
 from tests.support.damage import DamageKind, DamageTarget, damage, files_by_target, last_batch
 

@@ -14,14 +14,14 @@ from tools.changes import changed_since, git
 @pytest.mark.parametrize(
     ("changed", "tests"),
     [
-        ("kvstore/redis/commands/strings.py", "tests/redis"),
-        ("kvstore/redis/commands/strings.py tests/redis/test_strings.py", "tests/redis"),
+        ("kvstore/gateways/redis/commands/strings.py", "tests/redis"),
+        ("kvstore/gateways/redis/commands/strings.py tests/redis/test_strings.py", "tests/redis"),
         ("cluster/raft/gone.py docs/use/redis.md", "tests/cluster tests/docs"),
         ("tests/redis/test_strings.py tests/redis/test_deleted.py", "tests/redis/test_strings.py"),
         ("kvstore/datatools/mirror/state.py", "tests/datatools"),
         ("kvstore/datatools/files/importer.py", "tests/cli/files"),
         ("tests/redis/conftest.py", "tests/redis"),
-        ("kvstore/errors.py kvstore/redis/table.py", "tests"),
+        ("kvstore/errors.py kvstore/gateways/redis/table.py", "tests"),
         ("kvstore/operations/operation.py", "tests"),
         ("tests/support/solo_time.py", "tests"),
         ("tests/conftest.py", "tests"),

@@ -16,7 +16,7 @@ import pytest
 from kvstore.cli.exits import run_reporting_errors
 from kvstore.cli.service import abort_on_sigterm, as_service, restart_on_temporary_problems
 from kvstore.errors import CannotStartYet, ConfigurationError, ResourceExhausted
-from kvstore.metrics.services import MirrorMetrics
+from kvstore.server.metrics.services import MirrorMetrics
 
 
 def copying():

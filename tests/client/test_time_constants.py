@@ -44,8 +44,8 @@ from kvstore.client.txn import lease
 from kvstore.client.watch import feed, poll
 from kvstore.codec import steps
 from kvstore.net.http2 import connecting, dialer, keep_alive
-from kvstore.replica.reads import cluster_snapshots
-from kvstore.service import overload, server
+from kvstore.server.replica.reads import cluster_snapshots
+from kvstore.server.service import overload, server
 
 
 def test_every_route_is_tried_before_the_client_gives_up_on_a_node() -> None:

@@ -36,7 +36,7 @@ from kvstore.codec.transaction import (
 )
 from kvstore.codec.watch import events, history
 from kvstore.errors import InvalidArgument
-from kvstore.service.kv.validate import check_command
+from kvstore.server.service.kv.validate import check_command
 from tests.codec.meta import test_meta_codec as meta
 from tests.security import test_access_format as access
 from tests.support.fuzzing import damaged, main

@@ -19,7 +19,7 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.limits import Limits
 from kvstore.errors import Unavailable, ValueTooLarge
 from kvstore.operations.operation import encode_mutation
-from kvstore.service.kv.validate import _check_change, check_command
+from kvstore.server.service.kv.validate import _check_change, check_command
 from tests.storage.model import OPERANDS, Partition, Write
 
 

@@ -16,7 +16,8 @@ from collections.abc import Sequence
 from random import Random
 from struct import Struct
 
-from kvstore.commitlog.log_format import (
+from kvstore.errors import ConfigurationError, CorruptionError
+from kvstore.server.commitlog.log_format import (
     ALIGNMENT,
     FRAME_HEADER_BYTES,
     MAGIC,
@@ -30,8 +31,7 @@ from kvstore.commitlog.log_format import (
     encode_batch,
     encode_segment_header,
 )
-from kvstore.commitlog.log_reader import SegmentReader
-from kvstore.errors import ConfigurationError, CorruptionError
+from kvstore.server.commitlog.log_reader import SegmentReader
 
 PAYLOAD_BYTES_MAX = 5000
 CHUNK_BYTES = (1 << 20) + FRAME_HEADER_BYTES

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
-from kvstore.commitlog.file_names import segment_name
-from kvstore.commitlog.log_format import FRAME_HEADER_BYTES, SEGMENT_HEADER_BYTES, frame_bytes
-from kvstore.commitlog.sync_mark import MARK_NAME
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
+from kvstore.server.commitlog.file_names import segment_name
+from kvstore.server.commitlog.log_format import (
+    FRAME_HEADER_BYTES,
+    SEGMENT_HEADER_BYTES,
+    frame_bytes,
+)
+from kvstore.server.commitlog.sync_mark import MARK_NAME
 
 FOLDER = "/log"
 STICKY = 2

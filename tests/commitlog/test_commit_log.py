@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
-from kvstore.commitlog.log_format import FRAME_HEADER_BYTES, frame_bytes
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
+from kvstore.server.commitlog.log_format import FRAME_HEADER_BYTES, frame_bytes
 from kvstore.system.real import SystemFileSystem
 from tests.commitlog.support import (
     FOLDER,

@@ -16,15 +16,15 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from kvstore.commitlog.commit_log import (
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.commit_log import (
     CommitLog,
     CommitLogFailed,
     CommitLogOptions,
     LogPosition,
     LogRecord,
 )
-from kvstore.commitlog.log_format import decode_segment_header
-from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.log_format import decode_segment_header
 from tests.commitlog.support import (
     FOLDER,
     STICKY,

@@ -9,10 +9,10 @@ from random import Random
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogFailed, CommitLogOptions
-from kvstore.commitlog.log_format import LogRecord
 from kvstore.errors import Outcome, ResourceExhausted
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.commit_log import CommitLog, CommitLogFailed, CommitLogOptions
+from kvstore.server.commitlog.log_format import LogRecord
 from kvstore.system.real import SystemFileSystem
 from tests.commitlog.support import (
     FOLDER,

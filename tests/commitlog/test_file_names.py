@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.commitlog.file_names import (
+from kvstore.server.commitlog.file_names import (
     is_spare_name,
     segment_name,
     segment_of_name,

@@ -9,7 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.commitlog.log_format import (
+from kvstore.errors import ConfigurationError, CorruptionError
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.log_format import (
     FORMAT_VERSION,
     FRAME_HEADER_BYTES,
     MAGIC,
@@ -24,9 +26,7 @@ from kvstore.commitlog.log_format import (
     encode_segment_header,
     frame_bytes,
 )
-from kvstore.commitlog.log_reader import SegmentReader, find_u64s_in_range
-from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.log_reader import SegmentReader, find_u64s_in_range
 
 HEADER = SegmentHeader(
     segment=3, oldest_segment=1, first_batch=10, salt=77, payload_bytes_max=1 << 20

@@ -7,9 +7,11 @@ from collections import Counter
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
-from kvstore.commitlog.file_names import spare_name
-from kvstore.commitlog.log_format import (
+from kvstore.errors import ConfigurationError, CorruptionError
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
+from kvstore.server.commitlog.file_names import spare_name
+from kvstore.server.commitlog.log_format import (
     FRAME_HEADER_BYTES,
     SegmentHeader,
     crc32c,
@@ -18,8 +20,6 @@ from kvstore.commitlog.log_format import (
     encode_segment_header,
     frame_bytes,
 )
-from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.commitlog.support import (
     FOLDER,
     HEADER_END,

@@ -7,22 +7,22 @@ from random import Random
 
 import pytest
 
-from kvstore.commitlog.commit_log import (
+from kvstore.errors import CorruptionError
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.commit_log import (
     CommitLog,
     CommitLogOptions,
     LogPosition,
     LogRecord,
 )
-from kvstore.commitlog.file_names import spare_name
-from kvstore.commitlog.log_format import (
+from kvstore.server.commitlog.file_names import spare_name
+from kvstore.server.commitlog.log_format import (
     FRAME_HEADER_BYTES,
     SegmentHeader,
     decode_segment_header,
     encode_batch,
     encode_segment_header,
 )
-from kvstore.errors import CorruptionError
-from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.commitlog.support import (
     FOLDER,
     HEADER_END,

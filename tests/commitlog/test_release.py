@@ -7,9 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogFailed, CommitLogOptions, LogPosition
-from kvstore.commitlog.file_names import spare_name
-from kvstore.commitlog.segment_files import SegmentFiles
 from kvstore.errors import (
     ConfigurationError,
     CorruptionError,
@@ -18,6 +15,14 @@ from kvstore.errors import (
     ResourceExhausted,
 )
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.commit_log import (
+    CommitLog,
+    CommitLogFailed,
+    CommitLogOptions,
+    LogPosition,
+)
+from kvstore.server.commitlog.file_names import spare_name
+from kvstore.server.commitlog.segment_files import SegmentFiles
 from tests.commitlog.support import (
     FOLDER,
     OPTIONS,

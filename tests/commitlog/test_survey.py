@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
-from kvstore.commitlog.file_names import spare_name
-from kvstore.commitlog.survey import LogSurvey, LogSurveyor, SegmentState
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
+from kvstore.server.commitlog.file_names import spare_name
+from kvstore.server.commitlog.survey import LogSurvey, LogSurveyor, SegmentState
 from tests.commitlog.support import (
     FOLDER,
     RecordCollector,

@@ -8,10 +8,10 @@ from random import Random
 
 import pytest
 
-from kvstore.commitlog.commit_log import CommitLog, CommitLogFailed
-from kvstore.commitlog.sync_mark import MARK_NAME, decode_mark, encode_mark, read_mark
 from kvstore.errors import CorruptionError
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.commitlog.commit_log import CommitLog, CommitLogFailed
+from kvstore.server.commitlog.sync_mark import MARK_NAME, decode_mark, encode_mark, read_mark
 from tests.commitlog.support import (
     FOLDER,
     OPTIONS,

@@ -13,7 +13,7 @@ from kvstore.codec.command import OperationKind, encode_command, with_clock, wit
 from kvstore.codec.record import HEADER_BYTES
 from kvstore.codec.transaction import Comparison, Relation, Subject
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
-from kvstore.storage.apply.stored_records import PREFIX_BYTES, WHOLE_BYTES_MAX
+from kvstore.server.storage.apply.stored_records import PREFIX_BYTES, WHOLE_BYTES_MAX
 from tests.storage.apply import partition as step
 
 BALLAST = [b"ballast/%d" % number for number in range(4)]

@@ -15,9 +15,9 @@ from hashlib import sha256
 
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.applier import apply_batch
-from kvstore.storage.engine.keys import replica_end, replica_prefix
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.apply.applier import apply_batch
+from kvstore.server.storage.engine.keys import replica_end, replica_prefix
+from kvstore.server.storage.state.partition_state import PartitionState
 
 
 def digests(log):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import lzma
 
-from kvstore.storage.apply.stored_records import StoredRecords
+from kvstore.server.storage.apply.stored_records import StoredRecords
 from tests.compat.large_log import KEYS
 from tests.compat.released import RELEASES, V0_2, Release, for_releases_since
 from tests.compat.replay_logs import digests

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.ids import Index, ReplicaId
 from kvstore.cluster.raft.progress import ProgressState
 from kvstore.cluster.raft.status import PeerStatus
-from kvstore.control.compactor import CompactionPolicy, compact_through, lowest_needed
+from kvstore.server.control.compactor import CompactionPolicy, compact_through, lowest_needed
 
 
 def peer(match: int, snapshot: int | None = None) -> PeerStatus:

@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId, group_of
 from kvstore.cluster.raft.messages import AppendResponse
-from kvstore.control.compactor import CompactionPolicy
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.control.compactor import CompactionPolicy
+from kvstore.server.replica.requests import SectionStatus
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import LONG_TICKS, Member, RecordedReply, World
 

@@ -8,14 +8,14 @@ from random import Random
 import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, group_of
-from kvstore.commitlog.commit_log import CommitLogFailed
-from kvstore.control.compactor import DAY_S, CompactionPolicy
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.requests import SectionStatus
-from kvstore.replica.space import Space
-from kvstore.storage.state.position import load_position
+from kvstore.server.commitlog.commit_log import CommitLogFailed
+from kvstore.server.control.compactor import DAY_S, CompactionPolicy
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.replica.space import Space
+from kvstore.server.storage.state.position import load_position
 from tests.replica.world import LONG_TICKS, Member, World, value_of
 
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)

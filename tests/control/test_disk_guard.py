@@ -9,13 +9,13 @@ import pytest
 
 from kvstore.cluster.fitness.stuck_disk import DiskTimeout
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
-from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.host import Host
-from kvstore.replica.requests import SectionStatus
-from kvstore.replica.space import Space
-from kvstore.storage.engine.engine import WriteBatch, WriteStall
+from kvstore.server.commitlog.commit_log import CommitLogFailed
+from kvstore.server.replica.host import Host
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.replica.space import Space
+from kvstore.server.storage.engine.engine import WriteBatch, WriteStall
 from tests.replica.world import LONG_TICKS, RAFT, Member, World, value_of
 
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)

@@ -17,9 +17,9 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import SetPreferredLeaders
 from kvstore.cluster.partition.placement import concentrate_leaders
 from kvstore.cluster.raft.messages import TimeoutNow
-from kvstore.control.fitness_guard import FitnessGuard
-from kvstore.replica.context import has_payload
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.control.fitness_guard import FitnessGuard
+from kvstore.server.replica.context import has_payload
+from kvstore.server.replica.requests import SectionStatus
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import RAFT, TICK_S, World
 

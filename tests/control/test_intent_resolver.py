@@ -10,10 +10,10 @@ import pytest
 
 from kvstore.codec.steps import INTENT_MS_MAX, Prepare, TxnStatus, TxnStatusKind
 from kvstore.codec.transaction import Operations, PartitionTransaction
-from kvstore.control import intent_resolver as open_transactions
-from kvstore.control.intent_resolver import IntentResolver
 from kvstore.errors import Unavailable
-from kvstore.storage.state.intents import Intent, claims_of
+from kvstore.server.control import intent_resolver as open_transactions
+from kvstore.server.control.intent_resolver import IntentResolver
+from kvstore.server.storage.state.intents import Intent, claims_of
 
 TXN_STATUS = TxnStatus(TxnStatusKind.COMMITTED, 9, 2, [4, 7], [b"a", b"b"])
 HELD = TxnStatusKind.HELD

@@ -24,17 +24,17 @@ from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.meta import CancelMove, EndMove, MetaCommand, Move
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
 from kvstore.codec.peer.host_messages import ReadIndexResponse, SnapshotChunk
-from kvstore.control.compactor import CompactionPolicy
-from kvstore.control.membership import MembershipReconciler
-from kvstore.control.moves import MoveTracker
-from kvstore.control.replica_gc import has_state
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.log.log_records import RecordKind, decode_member_epoch
-from kvstore.replica.requests import SectionStatus
-from kvstore.replica.snapshot import partials
-from kvstore.storage.engine.keys import replica_prefix
+from kvstore.server.control.compactor import CompactionPolicy
+from kvstore.server.control.membership import MembershipReconciler
+from kvstore.server.control.moves import MoveTracker
+from kvstore.server.control.replica_gc import has_state
+from kvstore.server.replica.log.log_records import RecordKind, decode_member_epoch
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.replica.snapshot import partials
+from kvstore.server.storage.engine.keys import replica_prefix
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import LONG_TICKS, NetworkTap, RecordedReply, World, value_of
 

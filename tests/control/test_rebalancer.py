@@ -15,8 +15,8 @@ from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import MetaCommand
 from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation
-from kvstore.control.rebalancer import Rebalancer
-from kvstore.replica.host import Host
+from kvstore.server.control.rebalancer import Rebalancer
+from kvstore.server.replica.host import Host
 from tests.cluster.partition.elastic import SETTINGS, ElasticCluster, elastic, loads, settled
 
 TICKS_PER_S = 20

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from kvstore.cluster.fitness.stuck_disk import DiskTimeout
 from kvstore.cluster.ids import GroupId, ReplicaId
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.replica.requests import SectionStatus
 from tests.replica.world import RAFT, World
 
 GROUP = GroupId(1)

@@ -18,7 +18,7 @@ import pytest
 from kvstore.cli.commands import parser_of
 from kvstore.cli.exits import ExitCode
 from kvstore.local.plan import HOST, free_ports
-from kvstore.node.settings.settings_sources import load_settings
+from kvstore.server.node.settings.settings_sources import load_settings
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "systemd"
 UNITS = sorted(unit.name for unit in FOLDER.glob("*.service"))

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 from kvstore import AsyncClient
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.security.tls import Tls
 from tests.docs.console import Operator
 from tests.redis.server.conftest import Peer

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from kvstore.service.auth.permissions import REQUIRED_CALLERS
+from kvstore.server.service.auth.permissions import REQUIRED_CALLERS
 
 PAGE = Path(__file__).parents[2] / "docs" / "operate" / "security.md"
 

@@ -13,7 +13,7 @@ import pytest
 
 from kvstore import Client, LocalCluster
 from kvstore.cli.process import http as http_command
-from kvstore.http.limits import CONTENDED_TIMEOUT_S
+from kvstore.gateways.http.limits import CONTENDED_TIMEOUT_S
 from tests.conftest import Command, error_line
 from tests.http.support import ROOT, Http, head, load, read_to_end, run_gateway
 from tests.support.waiting import block_until

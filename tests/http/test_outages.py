@@ -12,9 +12,9 @@ import pytest
 
 from kvstore import DeadlineExceeded, LocalCluster, Unauthenticated, Unavailable
 from kvstore.codec.routing import partition_for
-from kvstore.http.logins import Logins
-from kvstore.http.probes import partition_probes, succeed
-from kvstore.http.readiness import Readiness
+from kvstore.gateways.http.logins import Logins
+from kvstore.gateways.http.probes import partition_probes, succeed
+from kvstore.gateways.http.readiness import Readiness
 from tests.http.support import load, run_gateway
 from tests.support.virtual_time import run
 from tests.support.waiting import block_until

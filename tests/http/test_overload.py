@@ -14,7 +14,7 @@ import pytest
 
 from benchmarks.support.procfs import peak_bytes
 from kvstore import Client, LocalCluster
-from kvstore.http.limits import (
+from kvstore.gateways.http.limits import (
     CONTENDED_TIMEOUT_S,
     LARGE_BODIES_BYTES_MAX,
     LARGE_LOADS_MAX,

@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 from kvstore import Change, ChangeKind, PermissionDenied, ResourceExhausted
-from kvstore.http.backlog import Backlog, Backlogs
-from kvstore.http.capacity import Quota, ReadQuota
-from kvstore.http.limits import TOKENS_MAX
-from kvstore.http.logins import Logins
+from kvstore.gateways.http.backlog import Backlog, Backlogs
+from kvstore.gateways.http.capacity import Quota, ReadQuota
+from kvstore.gateways.http.limits import TOKENS_MAX
+from kvstore.gateways.http.logins import Logins
 from kvstore.security.login import new_token
 from tests.http.support import basic
 from tests.support.virtual_time import run

@@ -12,11 +12,11 @@ import pytest
 from starlette.responses import Response
 from structlog.testing import capture_logs
 
-from kvstore.http import unsent_body
-from kvstore.http.capacity import Capacity, Quota
-from kvstore.http.exchange import Exchange
-from kvstore.http.limits import LARGE_BODIES_BYTES_MAX
-from kvstore.http.unsent_body import UnsentBody
+from kvstore.gateways.http import unsent_body
+from kvstore.gateways.http.capacity import Capacity, Quota
+from kvstore.gateways.http.exchange import Exchange
+from kvstore.gateways.http.limits import LARGE_BODIES_BYTES_MAX
+from kvstore.gateways.http.unsent_body import UnsentBody
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ async def test_the_log_says_once_that_no_file_can_be_written(
 
 
 async def test_a_download_that_never_stalls_makes_way_for_a_waiting_request(monkeypatch):
-    monkeypatch.setattr("kvstore.http.exchange._MAKE_WAY_EVERY_S", 0.1)
+    monkeypatch.setattr("kvstore.gateways.http.exchange._MAKE_WAY_EVERY_S", 0.1)
     value, received, pause_s = bytes(range(256)) * 32_000, bytearray(), 0.02
 
     async def read_steadily(message):

@@ -11,7 +11,7 @@ from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.proof.simulation import cluster
-from kvstore.storage.state.sessions import SESSIONS_MAX
+from kvstore.server.storage.state.sessions import SESSIONS_MAX
 from tests.liveness.table import CALLS, HOME, PLACES, TIMEOUT_S, Caller, violations
 from tests.simulation.clusters import PARTITIONS
 from tests.simulation.stage import a_stage, key_in

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 from kvstore.cluster.ids import member_of
-from kvstore.metrics.catalogue import FAMILIES
-from kvstore.metrics.families import MetricFamily
+from kvstore.server.metrics.catalogue import FAMILIES
+from kvstore.server.metrics.families import MetricFamily
 from kvstore.system.exposition import MetricKind, metric_lines
 from kvstore.system.histogram import BOUNDS_S, Histogram
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.metrics.catalogue import FAMILIES
-from kvstore.metrics.families import MetricFamily
-from kvstore.metrics.services import BackupMetrics, MirrorMetrics
+from kvstore.server.metrics.catalogue import FAMILIES
+from kvstore.server.metrics.families import MetricFamily
+from kvstore.server.metrics.services import BackupMetrics, MirrorMetrics
 from kvstore.system.exposition import MetricKind
 
 ROOT = Path(__file__).parents[2]

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from kvstore.metrics import report
-from kvstore.metrics.families import MetricFamily
+from kvstore.server.metrics import report
+from kvstore.server.metrics.families import MetricFamily
 from kvstore.system.exposition import MetricKind
 
 PARTITIONS = 1000

@@ -10,8 +10,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.certificate_watch import CertificateMonitor
 from kvstore.security.expiry import DAY_S, CertificateExpiry, by_label
+from kvstore.server.node.certificate_watch import CertificateMonitor
 from tests.support.certs import Certs
 
 

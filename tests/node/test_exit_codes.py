@@ -10,10 +10,10 @@ import pytest
 from kvstore.cli.exits import exit_code_of
 from kvstore.cluster.errors import InvariantViolation
 from kvstore.errors import CannotStartYet, ConfigurationError, IncarnationEnded, ResourceExhausted
-from kvstore.node.lifecycle import exit_error
-from kvstore.node.local_member import ReplicaReplaced
-from kvstore.node.settings.settings_sources import load_settings
-from kvstore.storage.engine.rocks_errors import opening_error
+from kvstore.server.node.lifecycle import exit_error
+from kvstore.server.node.local_member import ReplicaReplaced
+from kvstore.server.node.settings.settings_sources import load_settings
+from kvstore.server.storage.engine.rocks_errors import opening_error
 
 
 def os_error(number):

@@ -16,13 +16,13 @@ from kvstore.cli.commands import parser_of
 from kvstore.cli.process.serve import add_serve, settings_from
 from kvstore.cluster.ids import NodeId
 from kvstore.errors import ConfigurationError
-from kvstore.node import inheritance
-from kvstore.node.datadir.identity import Identity
-from kvstore.node.inheritance import SecurityInheritance
-from kvstore.node.lifecycle import start_node
-from kvstore.node.process import real_dependencies
-from kvstore.node.settings.settings_sources import load_settings
 from kvstore.security.requirements import SecurityRequirements
+from kvstore.server.node import inheritance
+from kvstore.server.node.datadir.identity import Identity
+from kvstore.server.node.inheritance import SecurityInheritance
+from kvstore.server.node.lifecycle import start_node
+from kvstore.server.node.process import real_dependencies
+from kvstore.server.node.settings.settings_sources import load_settings
 from kvstore.system.real import SystemClock
 
 ROOT = Path(__file__).parents[2]

@@ -18,14 +18,14 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.node import own_address
-from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.joining.admission import first_step, join_if_needed
-from kvstore.node.local_member import LocalMember, find_local_member
-from kvstore.node.own_address import local_address, with_advertised_address
-from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.node import own_address
+from kvstore.server.node.datadir.data_directory import DataDirectory
+from kvstore.server.node.dependencies import NodeDependencies
+from kvstore.server.node.joining.admission import first_step, join_if_needed
+from kvstore.server.node.local_member import LocalMember, find_local_member
+from kvstore.server.node.own_address import local_address, with_advertised_address
+from kvstore.server.node.settings.settings_sources import load_settings
 
 OWN = {"node_id": "n4", "listen": "d:1", "data_dir": "/data", "join": "a:1, b:1"}
 MEMBERS = {ReplicaId(1): "a:1", ReplicaId(4): "d:1"}

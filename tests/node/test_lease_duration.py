@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from kvstore.cluster.ids import NodeId
-from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.node.datadir.data_directory import DataDirectory
 
 
 def opened(files: MemoryFileSystem) -> DataDirectory:

@@ -16,20 +16,20 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
-from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.joining.admission import first_step, join_if_needed
-from kvstore.node.joining.callers import Calls
-from kvstore.node.local_member import (
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.node.datadir.data_directory import DataDirectory
+from kvstore.server.node.dependencies import NodeDependencies
+from kvstore.server.node.joining.admission import first_step, join_if_needed
+from kvstore.server.node.joining.callers import Calls
+from kvstore.server.node.local_member import (
     LocalMember,
     find_local_member,
     incarnation_ended_error,
     record_cluster,
 )
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_sources import load_settings
-from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
-from kvstore.service.peer.rejection import rejection_from_peer
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.node.settings.settings_sources import load_settings
+from kvstore.server.service.peer.rejection import rejection_from_peer
 from tests.cluster.partition.maps import map_of
 from tests.service.admin.test_rejoin import GRANTED, Nodes, Responder, fails
 

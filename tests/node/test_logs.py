@@ -8,7 +8,7 @@ import sys
 PROGRAM = """
 import logging, sys, structlog
 from kvstore.console.printing import prepare_streams
-from kvstore.node.logs import configure_logging
+from kvstore.server.node.logs import configure_logging
 
 prepare_streams()
 configure_logging("info", as_json=False)

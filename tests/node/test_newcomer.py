@@ -15,11 +15,11 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.joining.cluster_checks import check_listed_cluster, check_no_other_cluster
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.node.datadir.data_directory import DataDirectory
+from kvstore.server.node.joining.cluster_checks import check_listed_cluster, check_no_other_cluster
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.node.settings.settings_sources import load_settings
 
 N2 = NodeId("n2")
 

@@ -12,7 +12,7 @@ from kvstore.cluster.addresses import AddressBook
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.node.search import AddressSearch
+from kvstore.server.node.search import AddressSearch
 from tests.support.turns import settled
 
 ONE, TWO, THREE, FOUR = map(ReplicaId, (1, 2, 3, 4))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from kvstore.node.spans import export_timeout_s, is_export_enabled
+from kvstore.server.node.spans import export_timeout_s, is_export_enabled
 from tests.net.http2.support import unused_port
 
 

@@ -16,15 +16,15 @@ import pytest
 
 from kvstore.cli.process.stopped_node import StoppedNode
 from kvstore.cluster.ids import ReplicaId
-from kvstore.commitlog.commit_log import LogRecord
 from kvstore.errors import ConfigurationError, CorruptionError
-from kvstore.node.lifecycle import exit_error
-from kvstore.node.node import raft_config
-from kvstore.node.settings.settings_sources import load_settings
-from kvstore.node.storage import NodeStorage
-from kvstore.replica.log.log_records import Bounds, RecordKind, encode_bounds
-from kvstore.storage.engine.read_only import read_own_engine
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.commitlog.commit_log import LogRecord
+from kvstore.server.node.lifecycle import exit_error
+from kvstore.server.node.node import raft_config
+from kvstore.server.node.settings.settings_sources import load_settings
+from kvstore.server.node.storage import NodeStorage
+from kvstore.server.replica.log.log_records import Bounds, RecordKind, encode_bounds
+from kvstore.server.storage.engine.read_only import read_own_engine
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.real import SystemClock, SystemFileSystem
 from tests.storage.engine.contents import everything, put_all
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 
-from kvstore.node.systemd import SystemdNotifier
+from kvstore.server.node.systemd import SystemdNotifier
 
 
 def test_systemd_hears_of_readiness_only_once_the_node_waits_for_nothing():

@@ -15,10 +15,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from kvstore.errors import CannotStartYet, ConfigurationError
-from kvstore.node.certificate_watch import CertificateMonitor
 from kvstore.security import tls
 from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.security.tls_contexts import NODE_URI_PREFIX
+from kvstore.server.node.certificate_watch import CertificateMonitor
 from tests.service.local_server import LocalServer
 
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.server.conftest import Peer, encoded
 from tests.redis.server.test_read_only_waits import POPS
 from tests.simulation.stage import Stage, a_stage

@@ -20,7 +20,7 @@ import pytest
 from kvstore import Client, LocalCluster, OutcomeUnknown, Unavailable
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.generated.kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc
-from kvstore.storage.state.sessions import SESSIONS_MAX
+from kvstore.server.storage.state.sessions import SESSIONS_MAX
 from tests.outages import clients
 from tests.outages.clients import NEWS, TAG, TIMEOUT_S, Probe
 from tests.proxies.programs import NODE_MODULES, ROOT

@@ -10,7 +10,7 @@ import pytest
 
 from kvstore.client.watch.feeds import ClientFeeds
 from kvstore.generated.kvstore.v1.admin_pb2 import LinkStatus, ReplicaStatus, StatusResponse
-from kvstore.service.kv import watch_outages
+from kvstore.server.service.kv import watch_outages
 from tests.service.kv.test_plain_watch import Node, fake, node  # noqa: F401 - fixtures
 
 

@@ -9,10 +9,10 @@ import pytest
 
 from kvstore.cli.proof.verify import _read_history
 from kvstore.errors import ConfigurationError
-from kvstore.node.settings.settings_file import read_settings
 from kvstore.proof.judge.history import History
 from kvstore.security.certificates import read_certificates
 from kvstore.security.login import with_token
+from kvstore.server.node.settings.settings_file import read_settings
 
 
 @pytest.mark.parametrize(

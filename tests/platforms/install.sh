@@ -97,7 +97,7 @@ END
 install_arm64() {
     install_packages aarch64-manylinux_2_28 lib/python3.12/site-packages redis,http
     # Writes the bytecode, which would otherwise delay the first start of a node.
-    "$folder/bin/python" -P -c 'import kvstore.node.process, kvstore.cli.run'
+    "$folder/bin/python" -P -c 'import kvstore.server.node.process, kvstore.cli.run'
 }
 
 [ "$(uname -m)" = x86_64 ] && command -v apt-get >/dev/null || fail "needs Debian on x86-64"

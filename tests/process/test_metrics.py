@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
-from kvstore.metrics.catalogue import FAMILIES
+from kvstore.server.metrics.catalogue import FAMILIES
 from tests.conftest import Command
 from tests.net.http2.support import unused_port
 from tests.support.waiting import block_until

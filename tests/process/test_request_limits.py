@@ -44,18 +44,18 @@ from kvstore.codec.transaction import (
 from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations import Put
-from kvstore.replica.reads.scan_views import VIEWS_MAX
 from kvstore.security.access import Role
-from kvstore.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
-from kvstore.service.kv.batch import SECTIONS_MAX
-from kvstore.service.request_limits import (
+from kvstore.server.replica.reads.scan_views import VIEWS_MAX
+from kvstore.server.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
+from kvstore.server.service.kv.batch import SECTIONS_MAX
+from kvstore.server.service.request_limits import (
     DATA_FIELDS,
     ENTRIES_MAX,
     FIELDS_MAX,
     REQUEST_BYTES_MAX,
     TEXT_BYTES_MAX,
 )
-from kvstore.service.rpc.handlers import ADMIN, KV
+from kvstore.server.service.rpc.handlers import ADMIN, KV
 from tests.support.guarded import PARTITIONS
 from tests.support.watched_loop import WatchedLoop, watched_loop
 

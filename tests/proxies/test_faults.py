@@ -17,7 +17,7 @@ import pytest
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.generated.kvstore.v1.kv_pb2_grpc import KVStub
 from kvstore.proof.chaos.mesh import both_ways
-from kvstore.service.kv.watch_outages import FAILOVER_S_MIN
+from kvstore.server.service.kv.watch_outages import FAILOVER_S_MIN
 from tests.net.http2.support import OPTIONS
 from tests.proxies.load import TAG, Load, checked_load
 from tests.proxies.programs import LANGUAGES

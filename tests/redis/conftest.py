@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.commands.missing import UNSUPPORTED
-from kvstore.redis.core.buffer import TransactionBuffer
-from kvstore.redis.core.command import CommandTable
-from kvstore.redis.core.layout import KeyLayout
-from kvstore.redis.core.replies import RedisError
-from kvstore.redis.core.store import UserStore
-from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.table import COMMAND_GROUPS
+from kvstore.gateways.redis.commands.missing import UNSUPPORTED
+from kvstore.gateways.redis.core.buffer import TransactionBuffer
+from kvstore.gateways.redis.core.command import CommandTable
+from kvstore.gateways.redis.core.layout import KeyLayout
+from kvstore.gateways.redis.core.replies import RedisError
+from kvstore.gateways.redis.core.store import UserStore
+from kvstore.gateways.redis.core.transaction import RedisTransaction
+from kvstore.gateways.redis.table import COMMAND_GROUPS
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
 
 TIMEOUT_S = 1000

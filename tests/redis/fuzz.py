@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import pairwise
 from random import Random
 
-from kvstore.redis.server.parser import ProtocolError, RequestParser
+from kvstore.gateways.redis.server.parser import ProtocolError, RequestParser
 from tests.support import fuzzing
 
 _WORDS = (b"\r\n", b"\n", b"*", b"$", b"-1", b"9" * 10, b"0", b'"', b"'", b"\\", b"\\x4", b" ")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore import PermissionDenied, ReadOnly
-from kvstore.redis.core.glob import compile_glob
+from kvstore.gateways.redis.core.glob import compile_glob
 from tests.redis.conftest import Commands
 
 NAMES = [b"", *(b"key:%03d" % number for number in range(250)), b"\xff", b"\xff\x01", b"\xff\xff"]

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from kvstore.redis.geo.areas import SearchArea
-from kvstore.redis.geo.positions import LATITUDE_MAX, Position, position_of
+from kvstore.gateways.redis.geo.areas import SearchArea
+from kvstore.gateways.redis.geo.positions import LATITUDE_MAX, Position, position_of
 from tests.redis.collections.test_large import CountingClient
 from tests.redis.conftest import Commands
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.redis.server.gateway import ALL_COMMANDS
+from kvstore.gateways.redis.server.gateway import ALL_COMMANDS
 from tests.redis.conftest import Commands
 
 NAMES = [command.name.split() for command in ALL_COMMANDS if " " in command.name]

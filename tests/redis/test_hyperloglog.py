@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from kvstore.redis.core.numbers import INT_MAX
-from kvstore.redis.hyperloglog import sketch
-from kvstore.redis.hyperloglog.encoding import HyperLogLog, decode
+from kvstore.gateways.redis.core.numbers import INT_MAX
+from kvstore.gateways.redis.hyperloglog import sketch
+from kvstore.gateways.redis.hyperloglog.encoding import HyperLogLog, decode
 from tests.redis.conftest import Commands
 
 OUTDATED_SPARSE = b"HYLL\1" + bytes(10) + b"\x80"

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.core.replies import (
+from kvstore.gateways.redis.core.replies import (
     NULL_ARRAY,
     PairsReply,
     RedisError,

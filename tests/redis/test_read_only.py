@@ -10,7 +10,7 @@ import pytest
 
 from kvstore import AsyncClient, Fence, LocalCluster
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.server.conftest import Peer
 
 pytestmark = pytest.mark.process

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore import AsyncClient, LocalCluster, Tls
 from kvstore.client.admin.access import UserManager
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.security.access import Role
 from tests.redis.collections.test_on_a_cluster import TIMEOUT_S, secure  # noqa: F401
 from tests.redis.server.conftest import Peer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from kvstore import AsyncClient
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.datatools.mirror.sites import crash, two_sites
 from tests.redis.server.conftest import Peer
 

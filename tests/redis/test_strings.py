@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.redis.core.layout import MARKER
+from kvstore.gateways.redis.core.layout import MARKER
 from tests.redis.conftest import Commands
 from tests.redis.memory import VALUE_BYTES_MAX
 

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from kvstore.redis.notifications import setting
-from kvstore.redis.notifications.watches import WatchGroup
-from kvstore.redis.subscribers import subscribes_in_progress
+from kvstore.gateways.redis.notifications import setting
+from kvstore.gateways.redis.notifications.watches import WatchGroup
+from kvstore.gateways.redis.subscribers import subscribes_in_progress
 from tests.redis.comparison.conftest import Connection, connected, gateway_port
 from tests.redis.comparison.test_replies import in_memory
 

@@ -13,10 +13,10 @@ import pytest
 
 from kvstore import AsyncClient, LocalCluster, PermissionDenied, Tls
 from kvstore.client.admin.access import UserManager
-from kvstore.redis.core.command import CommandFlag
-from kvstore.redis.core.layout import KeyLayout
-from kvstore.redis.notifications.channels import EVENTS, SETTING, KeyspaceEvent
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.core.command import CommandFlag
+from kvstore.gateways.redis.core.layout import KeyLayout
+from kvstore.gateways.redis.notifications.channels import EVENTS, SETTING, KeyspaceEvent
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.security.access import Role
 from tests.redis.collections.test_on_a_cluster import TIMEOUT_S, secure  # noqa: F401
 from tests.redis.comparison.grammar import draw_command

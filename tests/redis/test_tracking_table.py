@@ -6,9 +6,9 @@ import tracemalloc
 
 import pytest
 
-from kvstore.redis.core.layout import KeyLayout
-from kvstore.redis.tracking.options import TrackingOptions
-from kvstore.redis.tracking.table import (
+from kvstore.gateways.redis.core.layout import KeyLayout
+from kvstore.gateways.redis.tracking.options import TrackingOptions
+from kvstore.gateways.redis.tracking.table import (
     BYSTANDER,
     ENTRY_BYTES,
     TableBudget,

@@ -32,11 +32,16 @@ from kvstore.codec.peer.snapshot import RECORD_BYTES_MAX, encode_records
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.wire.peer import PeerHandshake, decode_peer_batch, encode_peer_batch
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.replica import Replica
-from kvstore.replica.snapshot.receiver import STREAMS_MAX, SnapshotReceiver
-from kvstore.replica.space import SpaceMonitor
-from kvstore.storage.engine.keys import Keyspace, keyspace_prefix, replica_end, replica_prefix
-from kvstore.storage.state.position import encode_position
+from kvstore.server.replica.replica import Replica
+from kvstore.server.replica.snapshot.receiver import STREAMS_MAX, SnapshotReceiver
+from kvstore.server.replica.space import SpaceMonitor
+from kvstore.server.storage.engine.keys import (
+    Keyspace,
+    keyspace_prefix,
+    replica_end,
+    replica_prefix,
+)
+from kvstore.server.storage.state.position import encode_position
 from kvstore.system.environment import GroupMessage
 
 ME, LEADER = ReplicaId(1), ReplicaId(2)

@@ -15,7 +15,7 @@ from kvstore.codec.steps import (
     is_timed_operation,
 )
 from kvstore.codec.transaction import Operations, PartitionTransaction
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.replica.requests import SectionStatus
 from tests.replica.world import LONG_TICKS, RAFT, RecordedReply, World
 from tests.storage.apply.partition import operations
 

@@ -10,14 +10,14 @@ import pytest
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
-from kvstore.replica.admission import (
+from kvstore.server.replica.admission import (
     DRAIN_TICKS_MAX,
     PARTITION_REQUESTS_MIN,
     Admission,
     AdmissionLimits,
 )
-from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus, WriteRequest
+from kvstore.server.replica.replica import Replica
+from kvstore.server.replica.requests import ReadRequest, SectionResult, SectionStatus, WriteRequest
 from tests.replica.world import RecordedReply
 
 ME, PEER = ReplicaId(1), ReplicaId(2)

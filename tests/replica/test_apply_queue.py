@@ -12,15 +12,15 @@ from kvstore.cluster.ids import META_GROUP, GroupId, Index, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.peer.scrub import encode_mark
 from kvstore.errors import ResourceExhausted
-from kvstore.replica.apply_queue import (
+from kvstore.server.replica.apply_queue import (
     BUNDLE_BYTES_TARGET,
     DELAY_TICKS,
     DELAYED_BYTES_MAX,
     ApplyQueue,
 )
-from kvstore.replica.replica import Replica
-from kvstore.storage.apply.applier import BatchWork
-from kvstore.storage.apply.meta_machine import MetaStateMachine
+from kvstore.server.replica.replica import Replica
+from kvstore.server.storage.apply.applier import BatchWork
+from kvstore.server.storage.apply.meta_machine import MetaStateMachine
 
 PARTITION = GroupId(1)
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from kvstore.codec.command import OperationKind, RequestId, encode_command
-from kvstore.replica.bulk_writes import STUCK_TICKS, BulkWindow, let_small_writes_overtake
-from kvstore.replica.requests import WriteRequest
+from kvstore.server.replica.bulk_writes import STUCK_TICKS, BulkWindow, let_small_writes_overtake
+from kvstore.server.replica.requests import WriteRequest
 from tests.replica.world import RecordedReply
 
 MIB = 1 << 20

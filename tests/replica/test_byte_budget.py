@@ -9,12 +9,12 @@ import pytest
 from kvstore.cluster.ids import ReplicaId, group_of
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.replica.apply_queue import DELAY_TICKS, TURN_BYTES_MAX
-from kvstore.replica.byte_budget import PAUSE_ROUNDS
-from kvstore.replica.host import Host
-from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX
-from kvstore.replica.requests import SectionStatus
-from kvstore.storage.apply import applier
+from kvstore.server.replica.apply_queue import DELAY_TICKS, TURN_BYTES_MAX
+from kvstore.server.replica.byte_budget import PAUSE_ROUNDS
+from kvstore.server.replica.host import Host
+from kvstore.server.replica.reads.read_server import TURN_READ_BYTES_MAX
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.storage.apply import applier
 from tests.replica.world import World, value_of
 
 HEAVY = bytes(TURN_BYTES_MAX)

@@ -17,10 +17,10 @@ import pytest
 from kvstore.cluster.ids import META_GROUP, ReplicaId, group_of
 from kvstore.codec.command import HISTORY_KINDS, OperationKind, encode_command
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
-from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.net.wire.peer import PeerHandshake, encode_peer_batch
-from kvstore.replica.log.log_pipeline import AppendLog
-from kvstore.replica.requests import ReadRequest, SectionStatus
+from kvstore.server.commitlog.commit_log import LogPosition, LogRecord
+from kvstore.server.replica.log.log_pipeline import AppendLog
+from kvstore.server.replica.requests import ReadRequest, SectionStatus
 from tests.replica.world import LONG_TICKS, RecordedReply, World
 
 BATCHES = 50

@@ -10,9 +10,9 @@ from kvstore.cluster.ids import PartitionId, ReplicaId, group_of
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.replica.expiry import CLOCK_BEHIND_MS_MAX, EXPIRED_PER_TICK_MAX
-from kvstore.replica.requests import SectionStatus
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.replica.expiry import CLOCK_BEHIND_MS_MAX, EXPIRED_PER_TICK_MAX
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.replica.world import RAFT, TICK_MS, TICK_S, World, value_of
 
 KEY = b"key"

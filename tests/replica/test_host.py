@@ -10,12 +10,12 @@ from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, ReplicaId, gro
 from kvstore.cluster.partition.meta import SetPreferredLeaders
 from kvstore.cluster.partition.placement import concentrate_leaders, spread_leaders
 from kvstore.cluster.raft.messages import AppendRequest
-from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.requests import SectionStatus
-from kvstore.storage.apply.applier import BatchWork
+from kvstore.server.commitlog.commit_log import CommitLogFailed
+from kvstore.server.replica.admission import AdmissionLimits
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.storage.apply.applier import BatchWork
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import LONG_TICKS, RAFT, World, value_of
 

@@ -32,7 +32,7 @@ from kvstore.codec.peer.host_messages import (
     SnapshotChunk,
 )
 from kvstore.proof.simulation.checkers import all_checkers
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.replica.requests import SectionStatus
 from kvstore.system.environment import PeerMessage
 from tests.replica.world import LONG_TICKS, NetworkTap, World, value_of
 

@@ -7,8 +7,8 @@ import pytest
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import decode_record
-from kvstore.replica import expiry
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.replica import expiry
+from kvstore.server.replica.requests import SectionStatus
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
 from tests.storage.apply.partition import put
 

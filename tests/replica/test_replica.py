@@ -6,9 +6,9 @@ from __future__ import annotations
 from kvstore.cluster.ids import GroupId, MemberId, group_of
 from kvstore.cluster.raft.messages import Message
 from kvstore.cluster.raft.ready import Ready
-from kvstore.replica.log.log_store import LogStore
-from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionStatus, WriteRequest
+from kvstore.server.replica.log.log_store import LogStore
+from kvstore.server.replica.replica import Replica
+from kvstore.server.replica.requests import ReadRequest, SectionStatus, WriteRequest
 from tests.cluster.raft.solo import THREE, TWO, Solo
 from tests.replica.world import RAFT, RecordedReply, World
 

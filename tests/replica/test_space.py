@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.replica.space import Space, SpaceMonitor
+from kvstore.server.replica.space import Space, SpaceMonitor
 
 RESERVE = 1000
 WHERE = "the disk of node n1 at /data"

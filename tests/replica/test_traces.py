@@ -8,11 +8,11 @@ import pytest
 from kvstore.cluster.ids import GroupId, Index, MemberId, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.peer.host_messages import TracedEntry
-from kvstore.replica import traces as module
-from kvstore.replica.log.log_pipeline import PendingReady
-from kvstore.replica.requests import SectionResult, SectionStatus, WriteRequest
-from kvstore.replica.traces import RequestTracer
-from kvstore.service.kv.batch import BatchReply
+from kvstore.server.replica import traces as module
+from kvstore.server.replica.log.log_pipeline import PendingReady
+from kvstore.server.replica.requests import SectionResult, SectionStatus, WriteRequest
+from kvstore.server.replica.traces import RequestTracer
+from kvstore.server.service.kv.batch import BatchReply
 
 GROUP = GroupId(3)
 PARENT_CONTEXT = bytes(24)

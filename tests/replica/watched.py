@@ -8,9 +8,9 @@ from kvstore.cluster.ids import ReplicaId, group_of
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
-from kvstore.replica.requests import SectionStatus
-from kvstore.replica.watch.events_call import EventsCall, EventsResult
-from kvstore.replica.watch.key_ranges import WatchedRanges
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.replica.watch.events_call import EventsCall, EventsResult
+from kvstore.server.replica.watch.key_ranges import WatchedRanges
 from tests.replica.world import LONG_TICKS, World
 
 KEY = b"key"

@@ -37,22 +37,22 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.read_level import split_bound
 from kvstore.codec.record import record_value
 from kvstore.codec.routing import key_hash
-from kvstore.commitlog.commit_log import CommitLog
-from kvstore.commitlog.options import CommitLogOptions
-from kvstore.control.compactor import CompactionPolicy, Compactor
-from kvstore.control.disk_guard import DiskGuard, DiskMeasurement
-from kvstore.control.fitness_guard import FitnessGuard
-from kvstore.control.leader_balancer import LeaderBalancer
-from kvstore.node.local_member import LocalMember
-from kvstore.node.replica_manager import ReplicaManager
 from kvstore.proof.simulation.checkers import Checker
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.context import HostHooks, Stores
-from kvstore.replica.host import Host
-from kvstore.replica.log.log_records import STICKY_KINDS
-from kvstore.replica.requests import (
+from kvstore.server.commitlog.commit_log import CommitLog
+from kvstore.server.commitlog.options import CommitLogOptions
+from kvstore.server.control.compactor import CompactionPolicy, Compactor
+from kvstore.server.control.disk_guard import DiskGuard, DiskMeasurement
+from kvstore.server.control.fitness_guard import FitnessGuard
+from kvstore.server.control.leader_balancer import LeaderBalancer
+from kvstore.server.node.local_member import LocalMember
+from kvstore.server.node.replica_manager import ReplicaManager
+from kvstore.server.replica.admission import AdmissionLimits
+from kvstore.server.replica.context import HostHooks, Stores
+from kvstore.server.replica.host import Host
+from kvstore.server.replica.log.log_records import STICKY_KINDS
+from kvstore.server.replica.requests import (
     ReadRequest,
     SectionResult,
     SectionStatus,
@@ -60,13 +60,13 @@ from kvstore.replica.requests import (
     StaleRead,
     WriteRequest,
 )
-from kvstore.replica.scrub.scrubber import ScrubPolicy
-from kvstore.replica.space import SpaceMonitor
-from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
-from kvstore.replica.watch.history import HistoryLimits
-from kvstore.storage.apply.applier import apply_batch
-from kvstore.storage.apply.header_cache import HeaderCache
-from kvstore.storage.apply.meta_machine import MetaStateMachine
+from kvstore.server.replica.scrub.scrubber import ScrubPolicy
+from kvstore.server.replica.space import SpaceMonitor
+from kvstore.server.replica.startup import ReplayedLogs, ReplicaFactory
+from kvstore.server.replica.watch.history import HistoryLimits
+from kvstore.server.storage.apply.applier import apply_batch
+from kvstore.server.storage.apply.header_cache import HeaderCache
+from kvstore.server.storage.apply.meta_machine import MetaStateMachine
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 T = TypeVar("T")

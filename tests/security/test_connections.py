@@ -25,8 +25,8 @@ from kvstore.security import certificates
 from kvstore.security.caller import Caller
 from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.security.tls_contexts import peer_certificate_validity_s
-from kvstore.service.peer.peer_service import ROUNDS
-from kvstore.service.rpc import handshakes, listener
+from kvstore.server.service.peer.peer_service import ROUNDS
+from kvstore.server.service.rpc import handshakes, listener
 from tests.net.http2.support import OPTIONS, path
 from tests.service.local_server import LocalServer, link_of, open_raw_connection, read_until_closed
 from tests.support.certs import Certs

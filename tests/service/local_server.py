@@ -11,8 +11,8 @@ import grpc.aio
 from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.dialer import Dialer
 from kvstore.security.tls import TlsCredentials
-from kvstore.service.rpc.handlers import Methods
-from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
+from kvstore.server.service.rpc.handlers import Methods
+from kvstore.server.service.server import REQUESTS_BYTES_MAX, NodeServer
 from tests.net.http2.support import OPTIONS, Service, unused_port
 
 

@@ -13,10 +13,10 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.codec.limits import Limits
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_to_wire
-from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
-from kvstore.service.admin.meta_calls import MetaCalls
-from kvstore.service.node_context import NodeContext
-from kvstore.service.rpc.handlers import with_error_status
+from kvstore.server.replica.requests import ReadRequest, SectionResult, SectionStatus
+from kvstore.server.service.admin.meta_calls import MetaCalls
+from kvstore.server.service.node_context import NodeContext
+from kvstore.server.service.rpc.handlers import with_error_status
 
 
 class MetaLeader:

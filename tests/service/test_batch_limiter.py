@@ -9,8 +9,8 @@ import pytest
 
 from kvstore.cluster.turns import TURN_S, CallQueue
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.batch_limiter import BatchLimiter
-from kvstore.service.rpc.handlers import pushback
+from kvstore.server.service.batch_limiter import BatchLimiter
+from kvstore.server.service.rpc.handlers import pushback
 from tests.support.turns import settled
 
 READ, LISTINGS = pb.SECTION_KIND_READ, (pb.SECTION_KIND_SCAN, pb.SECTION_KIND_SCAN_MERGED)

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore import AsyncClient, InvalidArgument
 from kvstore.net import user_agent
-from kvstore.service import callers
+from kvstore.server.service import callers
 
 
 def call(tracker, agent, peer="[::1]:4000"):

@@ -11,8 +11,8 @@ import pytest
 from kvstore.cluster.ids import META_GROUP, PartitionId, ReplicaId, group_of
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
-from kvstore.service.catch_up import STARTING, lag_reason, watch_catch_up
-from kvstore.service.node_context import NodeContext
+from kvstore.server.service.catch_up import STARTING, lag_reason, watch_catch_up
+from kvstore.server.service.node_context import NodeContext
 from tests.support import virtual_time
 
 ME, LEADER = ReplicaId(4), ReplicaId(1)

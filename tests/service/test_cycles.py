@@ -16,8 +16,8 @@ from kvstore.client.watch.watch_run import WatchRun
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.served_call import ServedCall
 from kvstore.net.http2.serving import ServerConnection
-from kvstore.service.kv.plain_watch import WatchCalls
-from kvstore.service.rpc.handlers import KV, service_methods
+from kvstore.server.service.kv.plain_watch import WatchCalls
+from kvstore.server.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import running
 from tests.service.local_server import LocalServer, link_of
 from tests.support.certs import Certs

@@ -11,10 +11,10 @@ from kvstore.codec.byteslist import encode_list, encode_optional_list
 from kvstore.codec.routing import key_hash
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.proof.bench.generators import Zipfian
-from kvstore.replica.requests import SectionResult, SectionStatus
-from kvstore.service.callers import CallerLoad
-from kvstore.service.hot_keys import TOP_KEYS_MAX, HotKeySketch, counter_indexes
-from kvstore.service.load import HotBy, LoadTracker
+from kvstore.server.replica.requests import SectionResult, SectionStatus
+from kvstore.server.service.callers import CallerLoad
+from kvstore.server.service.hot_keys import TOP_KEYS_MAX, HotKeySketch, counter_indexes
+from kvstore.server.service.load import HotBy, LoadTracker
 
 KEYS = 1_000_000
 NODES = 3

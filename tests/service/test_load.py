@@ -12,12 +12,12 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.read_level import encode_level_read, with_bound
 from kvstore.codec.results import CommandOutcome, encode_refusal, encode_results
 from kvstore.codec.routing import PROBE_SUFFIX
+from kvstore.gateways.redis.core.layout import DATABASES, KeyLayout
+from kvstore.gateways.redis.notifications.channels import SETTING
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.redis.core.layout import DATABASES, KeyLayout
-from kvstore.redis.notifications.channels import SETTING
-from kvstore.replica.requests import SectionResult, SectionStatus
-from kvstore.service.callers import CallerLoad
-from kvstore.service.load import WINDOW_S, HotBy, LoadTracker
+from kvstore.server.replica.requests import SectionResult, SectionStatus
+from kvstore.server.service.callers import CallerLoad
+from kvstore.server.service.load import WINDOW_S, HotBy, LoadTracker
 
 NOW_S = 1000.0
 KEYS = [b"a", b"bb", b"ccc"]

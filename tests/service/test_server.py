@@ -20,7 +20,7 @@ from kvstore.net.binding import bind
 from kvstore.net.http2 import frames, serving
 from kvstore.net.http2.frames import FrameType
 from kvstore.net.status import CallFailed
-from kvstore.service import server
+from kvstore.server.service import server
 from tests.net.http2.support import SETTINGS, frames_of, path
 from tests.service.local_server import LocalServer, link_of, open_raw_connection, read_until_closed
 from tests.support.ipv6 import needs_ipv6

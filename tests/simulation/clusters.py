@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.config import PORT, ClientLoad, RunConfig, node_names
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.proof.simulation.runtime.network import NetworkConditions
+from kvstore.server.node.settings.settings import NodeSettings
 
 PARTITIONS = 4
 DISK_S = 0.002

@@ -16,8 +16,6 @@ from typing import Any, Final
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.meta import SetMetaVoters
-from kvstore.control.leader_balancer import applied_map
-from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.config import PORT, ClientLoad, RunConfig, node_names
 from kvstore.proof.simulation.node import SimulatedNode
@@ -25,6 +23,8 @@ from kvstore.proof.simulation.run import deferred_gc, logs_to_trace
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.network import NetworkConditions
 from kvstore.proof.simulation.runtime.trace import RunTrace
+from kvstore.server.control.leader_balancer import applied_map
+from kvstore.server.node.settings.settings import NodeSettings
 
 VOTERS: Final = 5
 _STEP_S: Final = 0.05

@@ -25,8 +25,8 @@ from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
 from kvstore.proof.simulation.runtime.trace import RunTrace
-from kvstore.replica.replica import Replica
 from kvstore.security.login import NO_LOGIN, Login
+from kvstore.server.replica.replica import Replica
 from tests.simulation.clusters import PARTITIONS, a_cluster
 
 T = TypeVar("T")

@@ -12,12 +12,12 @@ import pytest
 from kvstore import ChangeKind, Fenced
 from kvstore.client.admin.recovery.steps import ClusterRecovery
 from kvstore.cluster.raft.messages import VoteResponse
-from kvstore.node import node as node_module
-from kvstore.node.clocks_file import load_clocks, save_clocks
-from kvstore.node.outdated.files import read_watermarks, write_watermarks
-from kvstore.replica import expiry
-from kvstore.replica.log.downtime import GRACE_MS, ClockReading, ClockStore, Downtimes
-from kvstore.replica.space import Space
+from kvstore.server.node import node as node_module
+from kvstore.server.node.clocks_file import load_clocks, save_clocks
+from kvstore.server.node.outdated.files import read_watermarks, write_watermarks
+from kvstore.server.replica import expiry
+from kvstore.server.replica.log.downtime import GRACE_MS, ClockReading, ClockStore, Downtimes
+from kvstore.server.replica.space import Space
 from tests.simulation.gateways.site import LARGE, Gateway, a_stage_for_gateways
 from tests.simulation.stage import a_stage, key_in, replica_of
 

@@ -11,7 +11,7 @@ from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.trace import RunTrace
 from kvstore.proof.simulation.runtime.workers import FlushWorker
-from kvstore.replica.rounds import Rounds
+from kvstore.server.replica.rounds import Rounds
 from tests.simulation.seeds import (
     Fits,
     check_runs_until_one_has,

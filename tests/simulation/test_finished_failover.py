@@ -5,7 +5,7 @@ import pytest
 from kvstore import Put, Stale
 from kvstore.client.transport.map_refresh import MapRefresher
 from kvstore.proof.simulation import cluster
-from kvstore.storage.state.sessions import SESSIONS_MAX
+from kvstore.server.storage.state.sessions import SESSIONS_MAX
 from tests.simulation.clusters import PARTITIONS
 from tests.simulation.stage import a_stage, key_in
 

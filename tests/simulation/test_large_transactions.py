@@ -20,11 +20,11 @@ from kvstore.client.txn.large import large_commit, pieces
 from kvstore.client.txn.large.large_commit import LargeCommit
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.steps import INTENT_MS_MAX, LARGE_KEYS_MAX, transaction_in
-from kvstore.control.intent_resolver import IntentResolver
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations.arguments import TIMEOUT_S_MAX
-from kvstore.replica.reads.intent_reads import IntentReads
-from kvstore.replica.reads.write_pauses import WritePauses
+from kvstore.server.control.intent_resolver import IntentResolver
+from kvstore.server.replica.reads.intent_reads import IntentReads
+from kvstore.server.replica.reads.write_pauses import WritePauses
 from tests.simulation.clusters import PARTITIONS
 from tests.simulation.stage import a_stage, replica_of
 from tests.simulation.test_mixed import WITHOUT_FAULTS, reports

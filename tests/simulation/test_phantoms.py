@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.proof.judge.call import Feature
-from kvstore.storage.apply.range_checks import RangeChecker
+from kvstore.server.storage.apply.range_checks import RangeChecker
 from tests.simulation.test_mixed import first_failure
 
 

@@ -11,7 +11,7 @@ import pytest
 from kvstore import KVStoreError, TransactionConflict
 from kvstore.client.txn.large import pieces
 from kvstore.codec.command import OperationKind
-from kvstore.control import intent_resolver
+from kvstore.server.control import intent_resolver
 from tests.simulation.clusters import PARTITIONS
 from tests.simulation.stage import _Gate, a_stage, key_in, replica_of
 from tests.simulation.test_large_transactions import (

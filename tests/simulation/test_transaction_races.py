@@ -12,9 +12,9 @@ from kvstore import OutcomeUnknown, Put, TransactionConflict
 from kvstore.client.txn import two_phase
 from kvstore.client.txn.resolve import txn_statuses_of
 from kvstore.codec.command import OperationKind, decode_command
-from kvstore.control import intent_resolver
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.replica import expiry
+from kvstore.server.control import intent_resolver
+from kvstore.server.replica import expiry
 from tests.simulation.stage import Holds, Program, Stage, a_stage, key_in, replica_of
 
 FIRST, LAST = key_in(0), key_in(3)

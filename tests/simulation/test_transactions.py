@@ -8,12 +8,12 @@ import pytest
 
 from kvstore.client.txn import two_phase
 from kvstore.codec.steps import TxnStatus, TxnStatusKind
-from kvstore.control import intent_resolver
 from kvstore.proof.simulation import limits
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.run import SimulationRun
-from kvstore.replica.reads.intent_reads import IntentReads
-from kvstore.storage.state.intents import TxnStatuses
+from kvstore.server.control import intent_resolver
+from kvstore.server.replica.reads.intent_reads import IntentReads
+from kvstore.server.storage.state.intents import TxnStatuses
 from tests.simulation.seeds import (
     first_failure,
     only_workloads,

@@ -10,9 +10,9 @@ import pytest
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.security.access import Access
 from kvstore.security.login import TOKEN_HEADER, TOKEN_ID_HEADER, USER_HEADER
-from kvstore.service.auth.caller_context import CallerContext
-from kvstore.service.auth.interceptor import AuthInterceptor
-from kvstore.service.rpc.handlers import Context
+from kvstore.server.service.auth.caller_context import CallerContext
+from kvstore.server.service.auth.interceptor import AuthInterceptor
+from kvstore.server.service.rpc.handlers import Context
 from tests.simulation.seeds import (
     first_failure,
     has_one_node,

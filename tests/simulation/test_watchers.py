@@ -12,9 +12,9 @@ from kvstore.codec.tokens import WatchCursor
 from kvstore.errors import HistoryGone
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.run import SimulationRun
-from kvstore.replica.replica import Replica
-from kvstore.replica.watch.events_call import EventsCall, EventsResult
-from kvstore.storage.state.history import ChangeHistory, HistoryPage
+from kvstore.server.replica.replica import Replica
+from kvstore.server.replica.watch.events_call import EventsCall, EventsResult
+from kvstore.server.storage.state.history import ChangeHistory, HistoryPage
 from tests.simulation.seeds import (
     first_failure,
     has_one_node,

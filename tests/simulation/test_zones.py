@@ -14,7 +14,7 @@ import pytest
 
 from kvstore import AsyncClient, Increment
 from kvstore.client.snapshot.views import SnapshotViews
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.server.conftest import Peer
 from tests.simulation.clusters import PARTITIONS
 from tests.simulation.snapshots.steps import PAUSE, read_snapshot

@@ -11,10 +11,10 @@ from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.record import Record
-from kvstore.storage.apply.applier import apply_batch
-from kvstore.storage.apply.header_cache import HeaderCache
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.apply.applier import apply_batch
+from kvstore.server.storage.apply.header_cache import HeaderCache
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.state.partition_state import PartitionState
 
 PUT, DELETE = OperationKind.PUT, OperationKind.DELETE
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 
 EngineMaker = Callable[[], Engine]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from kvstore.commitlog.survey import LogSurveyor
+from kvstore.server.commitlog.survey import LogSurveyor
 from kvstore.system.real import SystemFileSystem
 
 PAGE_BYTES: Final = 4096

@@ -14,12 +14,12 @@ from kvstore.client.admin.access import UserManager
 from kvstore.cluster.ids import META_GROUP, PartitionId, group_of
 from kvstore.cluster.levels import LEVEL
 from kvstore.local.plan import free_ports
-from kvstore.node.node import Node
-from kvstore.node.process import real_dependencies
-from kvstore.node.settings.settings import NodeSettings
 from kvstore.security import certificates
 from kvstore.security.access import Role
 from kvstore.security.tls import TlsCredentials
+from kvstore.server.node.node import Node
+from kvstore.server.node.process import real_dependencies
+from kvstore.server.node.settings.settings import NodeSettings
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled
 

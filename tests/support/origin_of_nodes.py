@@ -55,7 +55,7 @@ def preload_modules() -> None:
     sys.modules["rich"] = None  # type: ignore[assignment]
     import kvstore.cli.process.serve
     import kvstore.cli.run
-    import kvstore.node.process  # noqa: F401
+    import kvstore.server.node.process  # noqa: F401
 
     del sys.modules["rich"]
     gc.collect()

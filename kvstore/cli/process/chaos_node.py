@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import structlog
 
 from kvstore.errors import KVStoreError
-from kvstore.node import process
 from kvstore.proof.chaos.moved_clock import MovedClock, MovedLoop
 from kvstore.proof.chaos.slow_reads import FILE_VARIABLE, DelayFile
-from kvstore.storage.engine.engine import EngineStopped
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.node import process
+from kvstore.server.storage.engine.engine import EngineStopped
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 
 if TYPE_CHECKING:
-    from kvstore.node.settings.settings import NodeSettings
+    from kvstore.server.node.settings.settings import NodeSettings
 
 _FLUSH_EVERY_S: Final = 0.2
 

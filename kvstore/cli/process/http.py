@@ -10,7 +10,7 @@ from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser
 from kvstore.cli.process.gateway_flags import add_gateway_flags, check_gateway_flags
 from kvstore.errors import ConfigurationError
-from kvstore.http.limits import CONNECTIONS_MAX_DEFAULT
+from kvstore.gateways.http.limits import CONNECTIONS_MAX_DEFAULT
 from kvstore.parsing.values import split_list
 
 

@@ -19,13 +19,13 @@ from kvstore.client.dispatch.core import parsed_endpoints
 from kvstore.client.transport.channel import DirectChannel
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.http.app import Application
-from kvstore.http.capacity import Capacity
-from kvstore.http.logins import Logins
-from kvstore.http.monitoring import metrics, outage_reason
-from kvstore.http.probes import Probe
-from kvstore.http.readiness import Readiness
-from kvstore.http.server import HttpServer
+from kvstore.gateways.http.app import Application
+from kvstore.gateways.http.capacity import Capacity
+from kvstore.gateways.http.logins import Logins
+from kvstore.gateways.http.monitoring import metrics, outage_reason
+from kvstore.gateways.http.probes import Probe
+from kvstore.gateways.http.readiness import Readiness
+from kvstore.gateways.http.server import HttpServer
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
 from kvstore.security.tls import TlsCredentials

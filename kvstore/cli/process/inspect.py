@@ -20,11 +20,11 @@ from kvstore.codec.command import HISTORY_KINDS, Command, OperationKind, decode_
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.text import path_argument, to_cell, to_json
 from kvstore.console.printing import print_message, write_json, write_line, write_table
-from kvstore.node.platform_check import check_node_platform
+from kvstore.server.node.platform_check import check_node_platform
 
 if TYPE_CHECKING:
     from kvstore.cli.process.stopped_node import GroupSurvey, StoppedNode
-    from kvstore.commitlog.survey import LogFinding, SurveyedSegment
+    from kvstore.server.commitlog.survey import LogFinding, SurveyedSegment
 
 _ROWS_PER_TABLE: Final = 1000
 """The rows per table. Bounded, because a table is held in memory before it is drawn."""

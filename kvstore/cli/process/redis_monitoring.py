@@ -9,7 +9,7 @@ from contextlib import closing
 from typing import Final
 
 from kvstore.errors import ClusterReplaced
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from kvstore.system.exposition import MetricKind, MetricValue, metric_lines
 from kvstore.system.histogram import Histogram
 

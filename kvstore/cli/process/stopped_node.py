@@ -13,15 +13,25 @@ from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.byteslist import CodecError
-from kvstore.commitlog.commit_log import LogPosition, LogRecord
-from kvstore.commitlog.file_names import segment_name
-from kvstore.commitlog.log_format import FORMAT_VERSION
-from kvstore.commitlog.survey import LogFinding, LogSurvey, LogSurveyor
 from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError
-from kvstore.node.datadir.damage_mark import read_damage
-from kvstore.node.datadir.directory_layout import ENGINE_FOLDER, LOCK_NAME, LOG_FOLDER, lock_holder
-from kvstore.node.datadir.identity import FORMAT_NEWEST, IDENTITY_NAME, Identity, read_identity
-from kvstore.replica.log.log_records import (
+from kvstore.server.commitlog.commit_log import LogPosition, LogRecord
+from kvstore.server.commitlog.file_names import segment_name
+from kvstore.server.commitlog.log_format import FORMAT_VERSION
+from kvstore.server.commitlog.survey import LogFinding, LogSurvey, LogSurveyor
+from kvstore.server.node.datadir.damage_mark import read_damage
+from kvstore.server.node.datadir.directory_layout import (
+    ENGINE_FOLDER,
+    LOCK_NAME,
+    LOG_FOLDER,
+    lock_holder,
+)
+from kvstore.server.node.datadir.identity import (
+    FORMAT_NEWEST,
+    IDENTITY_NAME,
+    Identity,
+    read_identity,
+)
+from kvstore.server.replica.log.log_records import (
     Bounds,
     MemberEpoch,
     RecordKind,
@@ -30,11 +40,11 @@ from kvstore.replica.log.log_records import (
     decode_hard_state,
     decode_member_epoch,
 )
-from kvstore.replica.log.log_store import LogStore
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.read_only import ReadOnlyFileSystem, open_read_only
-from kvstore.storage.engine.rocks_manifest import find_torn_tail
-from kvstore.storage.state.position import check_not_quarantined, load_position
+from kvstore.server.replica.log.log_store import LogStore
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.engine.read_only import ReadOnlyFileSystem, open_read_only
+from kvstore.server.storage.engine.rocks_manifest import find_torn_tail
+from kvstore.server.storage.state.position import check_not_quarantined, load_position
 
 _READ_BYTES: Final = 1 << 20
 """The most bytes of entries in memory at once; a single entry may be larger."""

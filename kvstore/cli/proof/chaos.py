@@ -9,8 +9,8 @@ from typing import Final
 
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser, duration, integer, number
-from kvstore.node.platform_check import check_node_platform
 from kvstore.proof.chaos import NetworkKind
+from kvstore.server.node.platform_check import check_node_platform
 
 _SEED_MAX: Final = (1 << 63) - 1
 _RANDOM_SEED_LIMIT: Final = 1_000_000

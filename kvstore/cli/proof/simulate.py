@@ -15,7 +15,7 @@ from kvstore.cli.parser import Parser, integer
 from kvstore.cli.progress import progress
 from kvstore.console.printing import print_message, write_json, write_line
 from kvstore.errors import ConfigurationError
-from kvstore.node.platform_check import check_node_platform
+from kvstore.server.node.platform_check import check_node_platform
 
 if TYPE_CHECKING:
     from kvstore.proof.simulation.campaign import CampaignTotals

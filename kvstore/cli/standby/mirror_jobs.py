@@ -23,7 +23,7 @@ from kvstore.datatools.mirror.compare import compare
 from kvstore.datatools.mirror.mirror import Mirror, MirrorStatus
 from kvstore.datatools.mirror.users import compare_users, summary
 from kvstore.errors import OutcomeUnknown, PermissionDenied
-from kvstore.metrics.services import MirrorMetrics
+from kvstore.server.metrics.services import MirrorMetrics
 
 _POLL_S: Final = 0.1
 _DIFFERENCES_SHOWN: Final = 10

@@ -1,7 +1,8 @@
 """Decides whether replicas have caught up, so that a rolling restart may stop the next node.
 
 A replica has caught up once it has applied every entry that its leader had committed at an earlier
-moment. Later writes do not count. A node judges itself by the same rule (service/catch_up.py).
+moment. Later writes do not count. A node judges itself by the same rule
+(server/service/catch_up.py).
 
 `local start` waits only for what was committed when it began, because a lag of zero may never occur
 under load.

@@ -50,7 +50,7 @@ _REVIEW_S_PER_PART: Final = 0.0005
 """A call with many partitions is considered for hedging less often, to save CPU time."""
 _CONFIRM_S: Final = SLOW_S / 2
 """A backlog that lasts this long is more than small writes. A large write waits outside the log
-only behind half a second of other entries (replica/bulk_writes.py)."""
+only behind half a second of other entries (server/replica/bulk_writes.py)."""
 UPLOADS_MAX: Final = 3
 """Further uploads of the same write are no progress."""
 

@@ -1,7 +1,7 @@
 """Lists or counts a small range with one request to one node: a *merged scan*.
 
 A node that holds all partitions needs far less work for that than the leaders need together
-(replica/reads/merged_scans.py). If the node refuses, the client asks the leaders.
+(server/replica/reads/merged_scans.py). If the node refuses, the client asks the leaders.
 """
 
 from __future__ import annotations

@@ -27,7 +27,8 @@ from kvstore.cluster.levels import FEATURES_0_16
 from kvstore.codec.scan import Page, Scan, prefix_end, unpack_sizes
 
 REDIS_PAGES: Final = b"/\xff\xff"
-"""Ends the prefix of the pages of a Redis database's large collections (redis/core/layout.py)."""
+"""Ends the prefix of the pages of a Redis database's large collections
+(gateways/redis/core/layout.py)."""
 _REDIS_PAGE: Final = re.compile(REDIS_PAGES + rb"[pogl]\{[^}]+\}[0-9a-f]{24}")
 """The kind of such a key and its collection's id. A user's binary key may have the prefix too."""
 _PAGE_BYTES: Final = 4 << 20

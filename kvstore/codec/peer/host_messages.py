@@ -214,7 +214,7 @@ class TracedEntry:
     """Tells the receiver that a log entry belongs to a traced request.
 
     When the receiver has persisted the entry, it records a child span of `span`
-    (replica/traces.py). The message is only a hint, and nodes that do not trace ignore it.
+    (server/replica/traces.py). The message is only a hint, and nodes that do not trace ignore it.
     """
 
     sender: MemberId

@@ -10,7 +10,7 @@ The *command*, a `RetentionCommand`, is the argument of a HISTORY operation. The
 the history's metadata, which is stored in the engine. The head lists, in order, one or more
 *points* at which the history can be trimmed. The history starts at the first point, so it has
 the events of all later revisions. A point's time is read from the partition's clock
-(storage/state/expiry.py).
+(server/storage/state/expiry.py).
 """
 
 from __future__ import annotations

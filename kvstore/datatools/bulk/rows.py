@@ -14,7 +14,7 @@ STATE_KEY_SUFFIX: Final = b".kvstore-mirror"
 _RESERVED: Final = re.compile(re.escape(STATE_KEY_SUFFIX) + rb"(/\d+)?\Z")
 """Matches state keys, and the numbered keys of stored increments and of fencing."""
 _GATEWAY_STATE: Final = b"{channels}/\xffKV\x00notify-keyspace-events/"
-"""See GATEWAY_STATE in redis/notifications/channels.py."""
+"""See GATEWAY_STATE in gateways/redis/notifications/channels.py."""
 
 
 def is_state_key(key: bytes) -> bool:

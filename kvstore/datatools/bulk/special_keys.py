@@ -1,8 +1,8 @@
 """Tells a program's data from the keys that locks, mirrors and Redis gateways keep beside them.
 
 Undo, `restore --replace` and the mirror all ask here, and each decides what to do with a kind. A
-gateway may have any prefix (redis/core/layout.py), so its keys are recognized by their shape. A
-registration, or a lock that a Redis client has made, is an ordinary key with a TTL.
+gateway may have any prefix (gateways/redis/core/layout.py), so its keys are recognized by their
+shape. A registration, or a lock that a Redis client has made, is an ordinary key with a TTL.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from typing import Final
 from kvstore.client.lock_records import is_lock_record
 from kvstore.codec.record import Record
 from kvstore.datatools.bulk.rows import is_state_key
-from kvstore.redis.core.buffer import MESSAGE_TTL_S
-from kvstore.redis.core.layout import KeyLayout, ValueType, unpack_value
-from kvstore.redis.tree import layout
-from kvstore.redis.tree.root import id_in_root
+from kvstore.gateways.redis.core.buffer import MESSAGE_TTL_S
+from kvstore.gateways.redis.core.layout import KeyLayout, ValueType, unpack_value
+from kvstore.gateways.redis.tree import layout
+from kvstore.gateways.redis.tree.root import id_in_root
 
 
 class KeyKind(Enum):

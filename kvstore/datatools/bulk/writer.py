@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 
 from kvstore.datatools.bulk.rows import Row, Update
 from kvstore.datatools.bulk.scratch import scratch_database
-from kvstore.redis.tree.layout import is_sweeper_key
-from kvstore.redis.write_order import Step, step_of
+from kvstore.gateways.redis.tree.layout import is_sweeper_key
+from kvstore.gateways.redis.write_order import Step, step_of
 
 R = TypeVar("R", bound=Update)
 

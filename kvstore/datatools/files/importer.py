@@ -20,7 +20,7 @@ from kvstore.errors import (
     KVStoreError,
     OutcomeUnknown,
 )
-from kvstore.redis.write_order import Step
+from kvstore.gateways.redis.write_order import Step
 
 if TYPE_CHECKING:
     from kvstore import AsyncClient

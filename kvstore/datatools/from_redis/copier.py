@@ -20,9 +20,9 @@ from kvstore.datatools.from_redis.spool import Spool
 from kvstore.datatools.from_redis.tally import Tally
 from kvstore.datatools.from_redis.target import GatewayTarget, collection_length
 from kvstore.datatools.from_redis.tasks import for_each, run_all
-from kvstore.redis.core.layout import ValueType, pack_value, unpack_value
-from kvstore.redis.core.replies import RedisError
-from kvstore.redis.core.store import TTL_MS_MAX, ttl_s
+from kvstore.gateways.redis.core.layout import ValueType, pack_value, unpack_value
+from kvstore.gateways.redis.core.replies import RedisError
+from kvstore.gateways.redis.core.store import TTL_MS_MAX, ttl_s
 
 TTL_TOLERANCE_S: Final = 2.0
 """TTLs that differ by less count as equal. A copy's TTL starts only when the write is applied."""

@@ -12,12 +12,12 @@ from typing import Any, Final, NamedTuple
 
 from xxhash import xxh3_128_intdigest
 
-from kvstore.redis.core.layout import ValueType
-from kvstore.redis.streams.groups import ConsumerGroup, Delivery, list_groups
-from kvstore.redis.structures.maps import RedisHash, RedisSet
-from kvstore.redis.structures.sorted_set import SortedSet
-from kvstore.redis.structures.stream import RedisStream, StreamEntry, StreamMetadata
-from kvstore.redis.structures.structure import RedisCollection, RedisList
+from kvstore.gateways.redis.core.layout import ValueType
+from kvstore.gateways.redis.streams.groups import ConsumerGroup, Delivery, list_groups
+from kvstore.gateways.redis.structures.maps import RedisHash, RedisSet
+from kvstore.gateways.redis.structures.sorted_set import SortedSet
+from kvstore.gateways.redis.structures.stream import RedisStream, StreamEntry, StreamMetadata
+from kvstore.gateways.redis.structures.structure import RedisCollection, RedisList
 
 STRUCTURES: Final[dict[ValueType, type[RedisCollection]]] = {
     each.KIND: each for each in (RedisList, RedisSet, RedisHash, SortedSet, RedisStream)

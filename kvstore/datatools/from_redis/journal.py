@@ -24,7 +24,7 @@ from kvstore.datatools.from_redis.elements import without_cached_count
 from kvstore.datatools.from_redis.source import KEYS_PER_BATCH, RedisSource
 from kvstore.datatools.from_redis.target import GatewayTarget
 from kvstore.datatools.from_redis.tasks import run_all
-from kvstore.redis.core.store import TTL_MS_MAX, ttl_s
+from kvstore.gateways.redis.core.store import TTL_MS_MAX, ttl_s
 
 _VERSION: Final = 2
 _GRACE_MS: Final = 30_000

@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.datatools.bulk.scratch import scratch_database
 from kvstore.datatools.from_redis.elements import PAGE_BYTES, Elements
-from kvstore.redis.core.layout import ValueType
+from kvstore.gateways.redis.core.layout import ValueType
 
 _ENTRY_OVERHEAD_BYTES: Final = 32
 _SCHEMA: Final = """

@@ -24,19 +24,19 @@ from kvstore.datatools.from_redis.elements import (
     read_stream_state,
 )
 from kvstore.datatools.from_redis.spool import Spool
-from kvstore.redis.collections.access import create, root_location
-from kvstore.redis.core.command import NO_KEYS, CommandCall, CommandFlag, RedisCommand
-from kvstore.redis.core.layout import KeyLayout, ValueType, pack_value, unpack_value
-from kvstore.redis.core.replies import RedisError, Reply
-from kvstore.redis.core.store import UserStore
-from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.server.job import JobRequest
-from kvstore.redis.server.scheduler import JobScheduler
-from kvstore.redis.server.statistics import GatewayStatistics
-from kvstore.redis.tree.collection import StoredCollection
-from kvstore.redis.tree.errors import StalePage, UnreadableCollection
-from kvstore.redis.tree.layout import RootLocation, new_collection_id
-from kvstore.redis.tree.root import decode_root
+from kvstore.gateways.redis.collections.access import create, root_location
+from kvstore.gateways.redis.core.command import NO_KEYS, CommandCall, CommandFlag, RedisCommand
+from kvstore.gateways.redis.core.layout import KeyLayout, ValueType, pack_value, unpack_value
+from kvstore.gateways.redis.core.replies import RedisError, Reply
+from kvstore.gateways.redis.core.store import UserStore
+from kvstore.gateways.redis.core.transaction import RedisTransaction
+from kvstore.gateways.redis.server.job import JobRequest
+from kvstore.gateways.redis.server.scheduler import JobScheduler
+from kvstore.gateways.redis.server.statistics import GatewayStatistics
+from kvstore.gateways.redis.tree.collection import StoredCollection
+from kvstore.gateways.redis.tree.errors import StalePage, UnreadableCollection
+from kvstore.gateways.redis.tree.layout import RootLocation, new_collection_id
+from kvstore.gateways.redis.tree.root import decode_root
 
 STAGING: Final = b"\xff\x02"
 """The bytes after a database's prefix that mark a staging key."""

@@ -28,7 +28,7 @@ from kvstore.datatools.bulk.special_keys import is_gateway_key
 from kvstore.datatools.mirror.sides import Warn, add_label, current_revisions, label_errors
 from kvstore.datatools.mirror.stored_increment import StoredIncrement
 from kvstore.datatools.mirror.target import MirrorTarget, Write
-from kvstore.redis.tree.layout import is_sweeper_key
+from kvstore.gateways.redis.tree.layout import is_sweeper_key
 
 DIGEST_BYTES: Final = 8
 _EXPECTED_MAX: Final = 100_000

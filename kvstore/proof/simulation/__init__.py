@@ -4,8 +4,8 @@ Begin with `run.py`, which runs one seed. `runtime/` simulates time, disks and t
 `faults/` injects faults, `clients/` generates load, and `checkers/` checks invariants.
 
 A seed chooses 1 to 7 nodes and 1 to 16 partitions. The simulator replaces the interfaces in
-node/dependencies.py, where `has_real_peers` is then false, and some seeds overwrite the constants
-in limits.py.
+server/node/dependencies.py, where `has_real_peers` is then false, and some seeds overwrite the
+constants in limits.py.
 
 In a simulation, half of all acknowledged writes are read back immediately by a different client,
 because a stale read can be caught only for a short time.

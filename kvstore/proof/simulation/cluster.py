@@ -8,7 +8,6 @@ from typing import Final
 from kvstore.cluster.ids import (
     ReplicaId,
 )
-from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster_machines import NO_MACHINE, ClusterMachines
 from kvstore.proof.simulation.config import PORT, RunConfig
 from kvstore.proof.simulation.copied import CopiedNode, CopiedProcess
@@ -20,7 +19,8 @@ from kvstore.proof.simulation.operator import SimulatedOperator
 from kvstore.proof.simulation.quorums import QuorumTracker
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.proof.simulation.runtime.machine import MachineState
-from kvstore.storage.state.sessions import SESSIONS_MAX
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.storage.state.sessions import SESSIONS_MAX
 
 _NAME_REUSE_SHARE: Final = 0.7
 """The probability that a new node reuses the name of a removed node, if there is one."""

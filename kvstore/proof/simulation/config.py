@@ -11,9 +11,9 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
-from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.runtime.network import LinkKey, NetworkConditions
 from kvstore.proof.simulation.runtime.slow_reads import SlowReads
+from kvstore.server.node.settings.settings import NodeSettings
 
 PORT: Final = 7001
 DRIFT_PPM: Final = 250_000

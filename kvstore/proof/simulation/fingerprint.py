@@ -7,9 +7,9 @@ from typing import Final
 
 import xxhash
 
-from kvstore.storage.engine.keys import replica_end
-from kvstore.storage.state.partition_state import PartitionState
-from kvstore.storage.state.partition_view import PAGE_BYTES_MAX, PAGE_KEYS_MAX
+from kvstore.server.storage.engine.keys import replica_end
+from kvstore.server.storage.state.partition_state import PartitionState
+from kvstore.server.storage.state.partition_view import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 
 _LENGTHS: Final = Struct("<QQ")
 

@@ -18,14 +18,14 @@ from kvstore.client.txn import lease, two_phase
 from kvstore.client.txn.large import pieces
 from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot
-from kvstore.control import intent_resolver as open_transactions
-from kvstore.node.settings import memory
 from kvstore.proof.workloads.mixed import batches
-from kvstore.replica.reads import read_gate
-from kvstore.replica.watch import feed, feeds, recent_changes
-from kvstore.service.admin import admin_service
-from kvstore.storage.apply import two_phase as steps
-from kvstore.storage.state import history
+from kvstore.server.control import intent_resolver as open_transactions
+from kvstore.server.node.settings import memory
+from kvstore.server.replica.reads import read_gate
+from kvstore.server.replica.watch import feed, feeds, recent_changes
+from kvstore.server.service.admin import admin_service
+from kvstore.server.storage.apply import two_phase as steps
+from kvstore.server.storage.state import history
 from kvstore.system.machine import INTERPRETED
 
 _LOWERED_LIMITS: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (

@@ -10,9 +10,7 @@ from typing import Final
 from kvstore.cluster.ids import META_GROUP, GroupId, replica_of
 from kvstore.cluster.raft.messages import AppendResponse, TimeoutNow, VoteResponse
 from kvstore.cluster.raft.quorum import is_majority
-from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import CorruptionError, KVStoreError, Quarantined, ResourceExhausted
-from kvstore.node.node import Node
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
@@ -20,6 +18,8 @@ from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngin
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
 from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.network import DELAY_S_MAX
+from kvstore.server.commitlog.commit_log import CommitLogFailed
+from kvstore.server.node.node import Node
 from kvstore.system.environment import GroupMessage
 
 _FAULT_GRACE_TIMEOUTS: Final = 2.0

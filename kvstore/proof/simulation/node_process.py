@@ -11,9 +11,6 @@ from kvstore.errors import (
     IncarnationEnded,
     KVStoreError,
 )
-from kvstore.node.joining.auto_join import resolve_auto_join
-from kvstore.node.node import Node
-from kvstore.node.recovery.service import NodeFrozen
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
@@ -21,6 +18,9 @@ from kvstore.proof.simulation.node_checks import is_out_of_space, is_scrub_repor
 from kvstore.proof.simulation.node_environment import NodeEnvironment
 from kvstore.proof.simulation.quorums import QuorumTracker
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
+from kvstore.server.node.joining.auto_join import resolve_auto_join
+from kvstore.server.node.node import Node
+from kvstore.server.node.recovery.service import NodeFrozen
 
 _REFUSALS_MAX: Final = 2
 """How often a removed node is restarted and refused before its machine is destroyed."""

@@ -9,8 +9,8 @@ import pytest
 from kvstore import Unavailable
 from kvstore.datatools.from_redis import spool
 from kvstore.datatools.from_redis.target import GatewayTarget
-from kvstore.redis.collections.sweeper import sweep
-from kvstore.redis.core.layout import ValueType
+from kvstore.gateways.redis.collections.sweeper import sweep
+from kvstore.gateways.redis.core.layout import ValueType
 from tests.redis.conftest import Commands
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
 

@@ -27,11 +27,11 @@ from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
-from kvstore.commitlog.sync_mark import MARK_NAME
-from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.datadir.directory_layout import LOG_FOLDER
-from kvstore.replica.log.log_records import (
+from kvstore.server.commitlog.commit_log import CommitLog, CommitLogOptions, LogPosition, LogRecord
+from kvstore.server.commitlog.sync_mark import MARK_NAME
+from kvstore.server.node.datadir.data_directory import DataDirectory
+from kvstore.server.node.datadir.directory_layout import LOG_FOLDER
+from kvstore.server.replica.log.log_records import (
     STICKY_KINDS,
     Bounds,
     MemberEpoch,
@@ -41,10 +41,10 @@ from kvstore.replica.log.log_records import (
     encode_hard_state,
     member_epoch_records,
 )
-from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
-from kvstore.storage.engine.read_only import ReadOnlyFileSystem
-from kvstore.storage.engine.rocks_engine import RocksEngine
-from kvstore.storage.state.position import encode_position
+from kvstore.server.storage.engine.keys import Keyspace, keyspace_prefix
+from kvstore.server.storage.engine.read_only import ReadOnlyFileSystem
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.state.position import encode_position
 from kvstore.system.real import SystemFileSystem
 from tests.conftest import Command, error_line
 

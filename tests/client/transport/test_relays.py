@@ -24,7 +24,7 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Role
 from kvstore.security.login import NO_LOGIN, Login, with_token
 from kvstore.security.tls import TlsCredentials
-from kvstore.service import relay
+from kvstore.server.service import relay
 from tests.client.fake_cluster import FakeCluster, free_port
 from tests.support.guarded import AuthCluster, auth_cluster
 

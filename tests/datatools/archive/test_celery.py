@@ -8,8 +8,8 @@ import sys
 import pytest
 from redis import Redis
 
+from kvstore.gateways.redis.tree.layout import PAGES
 from kvstore.local.plan import HOST
-from kvstore.redis.tree.layout import PAGES
 from tests.datatools.archive.conftest import TIMEOUT_S, await_mark, backing_up
 from tests.redis.processes import gateway
 from tests.support.waiting import block_until

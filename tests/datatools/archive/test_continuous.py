@@ -30,8 +30,8 @@ from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Gap, Period
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import HOST, free_ports
-from kvstore.node.clocks_file import load_clocks, save_clocks
 from kvstore.security.tls import Tls
+from kvstore.server.node.clocks_file import load_clocks, save_clocks
 from kvstore.system.real import SystemFileSystem
 from tests.conftest import error_line
 from tests.datatools.archive.conftest import (

@@ -17,9 +17,9 @@ import pytest
 
 from kvstore import AsyncClient, KVStoreError
 from kvstore.datatools.archive.names import format_time
+from kvstore.gateways.redis.collections.sweeper import sweep
 from kvstore.proof.workloads.mixed.workload import MixedWorkload
 from kvstore.proof.workloads.session import WorkloadSession
-from kvstore.redis.collections.sweeper import sweep
 from tests.datatools.archive.conftest import (
     TIMEOUT_S,
     await_mark,

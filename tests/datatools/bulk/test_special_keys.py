@@ -15,9 +15,9 @@ from kvstore.datatools.bulk.special_keys import (
     kind_in_backup,
     kind_of,
 )
-from kvstore.redis.core.buffer import MESSAGE_TTL_S
-from kvstore.redis.core.layout import KeyLayout
-from kvstore.redis.tree import layout
+from kvstore.gateways.redis.core.buffer import MESSAGE_TTL_S
+from kvstore.gateways.redis.core.layout import KeyLayout
+from kvstore.gateways.redis.tree import layout
 
 LAYOUT = KeyLayout(b"app/")
 MESSAGE, CURSOR = LAYOUT.channel(b"news"), LAYOUT.cursor(3, 17)

@@ -10,7 +10,7 @@ from kvstore.datatools.bulk import writer
 from kvstore.datatools.bulk.rows import Row
 from kvstore.datatools.bulk.writer import sweeper_keys_last, write_in_order
 from kvstore.errors import CorruptionError
-from kvstore.redis.tree.layout import GARBAGE, PAGES, REGISTRY
+from kvstore.gateways.redis.tree.layout import GARBAGE, PAGES, REGISTRY
 
 PAGE, ENTRY, LIST = (b"redis/0/" + each + b"{t}id" for each in (PAGES, REGISTRY, GARBAGE))
 

@@ -8,9 +8,9 @@ from kvstore.cli.history import undoing
 from kvstore.client.lock_records import UNNAMED_MARK
 from kvstore.datatools.archive.names import Cause, format_time
 from kvstore.datatools.archive.store import DirectoryStore
-from kvstore.redis.core.layout import KeyLayout, ValueType, pack_value
-from kvstore.redis.tree.layout import page_key
-from kvstore.redis.tree.root import CollectionRoot
+from kvstore.gateways.redis.core.layout import KeyLayout, ValueType, pack_value
+from kvstore.gateways.redis.tree.layout import page_key
+from kvstore.gateways.redis.tree.root import CollectionRoot
 from tests.datatools.history.model import STEP_MS, STEP_S
 
 GOOD = {b"a": b"10", b"b": b"10"}

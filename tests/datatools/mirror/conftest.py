@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.watermarks import LogProgress
 from kvstore.datatools.bulk import writer
 from kvstore.datatools.mirror import mirror, stored_increment
-from kvstore.node.outdated.recorder import WatermarkRecorder
+from kvstore.server.node.outdated.recorder import WatermarkRecorder
 from tests.datatools.mirror.sites import Sites, two_sites
 
 

@@ -24,7 +24,6 @@ from kvstore.datatools.mirror.mirror import Mirror
 from kvstore.datatools.mirror.promotion import load_state, promote
 from kvstore.datatools.mirror.state import MirrorState
 from kvstore.datatools.mirror.switchover import Switchover
-from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.config import PORT, ClientLoad, RunConfig
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
@@ -32,6 +31,7 @@ from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.network import NetworkConditions
 from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
 from kvstore.proof.simulation.runtime.trace import RunTrace
+from kvstore.server.node.settings.settings import NodeSettings
 
 WITHIN_S = 120.0
 

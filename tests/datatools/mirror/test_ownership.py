@@ -16,7 +16,7 @@ from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror import switchover as switchover_module
 from kvstore.datatools.mirror.mirror import Mirror
 from kvstore.datatools.mirror.ownership import Overruled, Ownership, Role
-from kvstore.replica.space import Space, SpaceMonitor
+from kvstore.server.replica.space import Space, SpaceMonitor
 from tests.datatools.mirror.sites import Process, Sites, a_site, numbered, two_sites
 from tests.datatools.mirror.test_switchover import is_writable, until_decision, until_last_mark
 

@@ -32,11 +32,11 @@ from kvstore.datatools.mirror import mirror as mirror_module
 from kvstore.datatools.mirror import stored_increment, updates
 from kvstore.datatools.mirror.mirror import Mirror
 from kvstore.datatools.mirror.promotion import finish_restored_standby, promote
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.proof.workloads.mixed import MixedWorkload
 from kvstore.proof.workloads.session import OperationJournal, WorkloadSession
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from kvstore.replica.deletes import frees_space
-from kvstore.replica.space import SpaceMonitor
+from kvstore.server.replica.deletes import frees_space
+from kvstore.server.replica.space import SpaceMonitor
 from tests.datatools.mirror.sites import Sites, a_site, crash, numbered, start, two_sites
 from tests.redis.server.conftest import Peer
 

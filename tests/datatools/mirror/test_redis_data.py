@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, InvalidArgument, LocalCluster
-from kvstore.redis.collections.sweeper import sweep
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.collections.sweeper import sweep
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.conftest import Command
 from tests.datatools.mirror.sites import Sites, crash
 from tests.redis.server.conftest import Peer

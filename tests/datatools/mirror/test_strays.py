@@ -13,7 +13,7 @@ from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror import updates
 from kvstore.datatools.mirror.claims import Diverged
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.datatools.mirror.sites import Process, Sites, crash, numbered, start, two_sites
 from tests.redis.server.conftest import Peer
 

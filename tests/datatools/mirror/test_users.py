@@ -22,7 +22,7 @@ from kvstore.datatools.mirror import users as following
 from kvstore.generated.kvstore.v1.admin_pb2 import ChangeAccessRequest
 from kvstore.security import access as rules
 from kvstore.security.access import Access, Role, TokenHash
-from kvstore.service.admin.access_service import _change_of
+from kvstore.server.service.admin.access_service import _change_of
 from tests.conftest import Command
 from tests.datatools.mirror.sites import Process, Sites, crash, numbered, start, two_sites
 from tests.datatools.mirror.test_command import mirroring

@@ -17,8 +17,8 @@ import pytest
 import yaml
 
 from kvstore.cli.commands import parser_of
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_sources import load_settings
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.node.settings.settings_sources import load_settings
 from tests.deploy.chart.rendering import CHART, HELM, ROOT, needs_helm
 
 EVERYTHING = {

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from kvstore.datatools.archive import recorder
-from kvstore.metrics.catalogue import FAMILIES
-from kvstore.metrics.services import BackupMetrics, MirrorMetrics
+from kvstore.server.metrics.catalogue import FAMILIES
+from kvstore.server.metrics.services import BackupMetrics, MirrorMetrics
 from kvstore.system.exposition import metric_lines
 from tests.metrics.alerts.scene import HEALTHY_S, NODES, Scene
 

@@ -12,8 +12,8 @@ import pytest
 
 from kvstore import LocalCluster
 from kvstore.local.plan import HOST, free_ports
-from kvstore.metrics.catalogue import FAMILIES
-from kvstore.service.rpc.listener import can_accept_client
+from kvstore.server.metrics.catalogue import FAMILIES
+from kvstore.server.service.rpc.listener import can_accept_client
 from tests.metrics.alerts.scene import NODES, RULES, Page, Scene, check_alerts, parse_page
 from tests.metrics.alerts.stories import DAY_S, STORIES, backup_lines, mirror_lines
 from tests.support.waiting import block_until

@@ -7,8 +7,8 @@ import errno
 
 import pytest
 
-from kvstore.node.datadir.ballast import BALLAST_NAME, Ballast
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.node.datadir.ballast import BALLAST_NAME, Ballast
 
 SIZE = 1 << 20
 PATH = f"/data/{BALLAST_NAME}"

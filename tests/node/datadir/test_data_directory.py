@@ -16,11 +16,11 @@ import pytest
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.errors import ConfigurationError
-from kvstore.node.datadir.ballast import BALLAST_NAME
-from kvstore.node.datadir.checksummed_file import checksum
-from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.datadir.identity import Identity, decode_identity, encode_identity
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.node.datadir.ballast import BALLAST_NAME
+from kvstore.server.node.datadir.checksummed_file import checksum
+from kvstore.server.node.datadir.data_directory import DataDirectory
+from kvstore.server.node.datadir.identity import Identity, decode_identity, encode_identity
 from kvstore.system.real import SystemFileSystem
 
 N1 = NodeId("n1")
@@ -532,7 +532,7 @@ def test_an_identity_read_after_a_process_crash_survives_power_loss() -> None:
 HOLD = """
 import os, sys
 from random import Random
-from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.server.node.datadir.data_directory import DataDirectory
 from kvstore.system.real import SystemFileSystem
 directory = DataDirectory.open(sys.argv[1], "n1", SystemFileSystem(), os.getpid(), Random(1))
 print("held", flush=True)

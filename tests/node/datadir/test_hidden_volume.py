@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.datadir.hidden_volume import check_for_hidden_volume
+from kvstore.server.node.datadir.hidden_volume import check_for_hidden_volume
 
 ANONYMOUS = f"/var/lib/docker/volumes/{'5e' * 32}/_data"
 OF_CONTAINERD = f"/var/lib/containerd/cri/containers/{'0a' * 32}/volumes/{'5e' * 32}"

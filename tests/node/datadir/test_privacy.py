@@ -6,7 +6,7 @@ import os
 import stat
 from pathlib import Path
 
-from kvstore.node.datadir.privacy import make_private
+from kvstore.server.node.datadir.privacy import make_private
 
 
 def modes(folder: Path) -> set[str]:

@@ -8,9 +8,9 @@ import pytest
 
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.errors import ConfigurationError
-from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.datadir.rebuilds import REBUILDS_RESET_S, RebuildResetTimer, check_rebuilds
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from kvstore.server.node.datadir.data_directory import DataDirectory
+from kvstore.server.node.datadir.rebuilds import REBUILDS_RESET_S, RebuildResetTimer, check_rebuilds
 
 PATH = "/data/n1"
 TICK_MS = 1000

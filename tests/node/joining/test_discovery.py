@@ -14,11 +14,11 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.joining import discovery
-from kvstore.node.joining.discovery import READY_TO_FOUND, SEARCHING, discover
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_sources import load_settings
+from kvstore.server.node.dependencies import NodeDependencies
+from kvstore.server.node.joining import discovery
+from kvstore.server.node.joining.discovery import READY_TO_FOUND, SEARCHING, discover
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.node.settings.settings_sources import load_settings
 from tests.support import virtual_time
 
 FOUNDERS = "n1=a:1,n2=b:1,n3=c:1"

@@ -9,10 +9,10 @@ import pytest
 from kvstore.cli.commands import parser_of
 from kvstore.cli.process.serve import settings_from
 from kvstore.errors import ConfigurationError
-from kvstore.node.policies import raft_config
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_fields import parse_address, parse_nodes
-from kvstore.node.settings.settings_sources import load_settings
+from kvstore.server.node.policies import raft_config
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.node.settings.settings_fields import parse_address, parse_nodes
+from kvstore.server.node.settings.settings_sources import load_settings
 
 THREE = "n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001"
 VALID: dict[str, object] = {

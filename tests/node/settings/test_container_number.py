@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_sources import load_settings
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.node.settings.settings_sources import load_settings
 
 
 def load(dns_name: str, monkeypatch: pytest.MonkeyPatch) -> NodeSettings:

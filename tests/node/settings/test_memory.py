@@ -10,10 +10,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.settings.memory import MemoryPlan, fit_memory, memory_plan
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_sources import load_settings
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.node.settings.memory import MemoryPlan, fit_memory, memory_plan
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.node.settings.settings_sources import load_settings
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.cgroup import memory_limit_bytes
 from tests.node.settings.test_config import VALID
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_fields import parse_nodes
-from kvstore.node.settings.settings_sources import load_settings
 from kvstore.parsing.misspelt import unknown_variables
 from kvstore.parsing.values import split_list
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.node.settings.settings_fields import parse_nodes
+from kvstore.server.node.settings.settings_sources import load_settings
 from kvstore.system.machine import expand_home
 
 OWN: dict[str, object] = {"node_id": "n1", "listen": "h:1", "initial_nodes": "n1=h:1"}

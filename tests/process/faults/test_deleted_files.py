@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from kvstore import Client, LocalCluster, ResourceExhausted
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process

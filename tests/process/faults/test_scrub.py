@@ -17,8 +17,8 @@ from kvstore.cluster.ids import GroupId, ReplicaId, group_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import HEADER_BYTES
 from kvstore.local import LocalCluster
-from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 from tests.conftest import Command
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

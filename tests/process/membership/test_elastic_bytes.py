@@ -16,10 +16,10 @@ from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, replica_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.peer.host_messages import SnapshotChunk
 from kvstore.local.plan import free_ports
-from kvstore.node.node import Node
-from kvstore.node.process import real_dependencies
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.replica.snapshot.receiver import SnapshotReceiver
+from kvstore.server.node.node import Node
+from kvstore.server.node.process import real_dependencies
+from kvstore.server.node.settings.settings import NodeSettings
+from kvstore.server.replica.snapshot.receiver import SnapshotReceiver
 from kvstore.system.machine import COMPILED, installed_build
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled

@@ -13,11 +13,11 @@ from kvstore import AsyncClient
 from kvstore.cluster.ids import META_GROUP, MemberId, NodeId, ReplicaId, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
 from kvstore.cluster.partition.meta import MetaCommand, Move, PauseBalance
-from kvstore.control.replica_gc import has_state
 from kvstore.local.plan import free_ports
-from kvstore.node.node import Node
-from kvstore.node.process import real_dependencies
-from kvstore.node.settings.settings import NodeSettings
+from kvstore.server.control.replica_gc import has_state
+from kvstore.server.node.node import Node
+from kvstore.server.node.process import real_dependencies
+from kvstore.server.node.settings.settings import NodeSettings
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled
 from tests.support.waiting import until

@@ -13,8 +13,8 @@ import pytest
 
 from kvstore import AsyncClient, LocalCluster, Unavailable
 from kvstore.cluster.ids import NodeId
-from kvstore.node.datadir.damage_mark import DAMAGED_NAME
-from kvstore.node.datadir.directory_layout import SET_ASIDE_FOLDER
+from kvstore.server.node.datadir.damage_mark import DAMAGED_NAME
+from kvstore.server.node.datadir.directory_layout import SET_ASIDE_FOLDER
 from tests.support.damage import last_batch
 from tests.support.registers import Workload
 from tests.support.waiting import until

@@ -15,9 +15,9 @@ import pytest
 
 from kvstore import LocalCluster
 from kvstore.local.plan import free_ports
-from kvstore.node.datadir.damage_mark import DAMAGED_NAME
-from kvstore.node.datadir.directory_layout import ENGINE_FOLDER, LOG_FOLDER
-from kvstore.node.datadir.identity import FORMAT_NEWEST, IDENTITY_NAME
+from kvstore.server.node.datadir.damage_mark import DAMAGED_NAME
+from kvstore.server.node.datadir.directory_layout import ENGINE_FOLDER, LOG_FOLDER
+from kvstore.server.node.datadir.identity import FORMAT_NEWEST, IDENTITY_NAME
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

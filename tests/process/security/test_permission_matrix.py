@@ -31,9 +31,9 @@ from kvstore.security import certificates
 from kvstore.security.access import Role
 from kvstore.security.login import Headers, forwarding_login, new_token, with_token
 from kvstore.security.tls import Tls, TlsCredentials
-from kvstore.service.auth import interceptor as auth_interceptor
-from kvstore.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
-from kvstore.service.rpc.handlers import ADMIN, KV, PEER, RECOVERY, RELAY
+from kvstore.server.service.auth import interceptor as auth_interceptor
+from kvstore.server.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
+from kvstore.server.service.rpc.handlers import ADMIN, KV, PEER, RECOVERY, RELAY
 from tests.support.guarded import PARTITIONS, AuthCluster, auth_cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

@@ -12,8 +12,6 @@ import pytest
 
 from kvstore.cli.run import run
 from kvstore.errors import ConfigurationError
-from kvstore.node import process
-from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.chaos.moved_clock import (
     CLOCK_FILE_BYTES,
     MILLION,
@@ -22,6 +20,8 @@ from kvstore.proof.chaos.moved_clock import (
     MovedClock,
     MovedLoop,
 )
+from kvstore.server.node import process
+from kvstore.server.node.settings.settings import NodeSettings
 from kvstore.system.environment import Clock
 
 S = 1_000_000_000

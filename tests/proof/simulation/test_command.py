@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.replica.proposer import Proposer
+from kvstore.server.replica.proposer import Proposer
 from tests.conftest import Command
 
 TWO_SEEDS = ("--profile", "calm", "--from", "9", "--seeds", "2")

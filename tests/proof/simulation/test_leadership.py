@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.cluster.raft.role.replication import Replication
 from kvstore.proof.judge.finding import Violation
-from kvstore.replica.admission import Admission
+from kvstore.server.replica.admission import Admission
 from tests.simulation.seeds import (
     check_runs_until_one_has,
     has_three_replicas,

@@ -20,12 +20,12 @@ from kvstore.proof.simulation.run import SimulationRun
 from kvstore.proof.simulation.runtime.disk import MemoryFile
 from kvstore.proof.simulation.runtime.engine import SilentDamage
 from kvstore.proof.simulation.runtime.trace import RunFailure
-from kvstore.replica.host import Host
-from kvstore.replica.proposer import Proposer
-from kvstore.replica.reads.leadership_checks import LeadershipChecks
-from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
-from kvstore.replica.scrub import comparisons
+from kvstore.server.replica.host import Host
+from kvstore.server.replica.proposer import Proposer
+from kvstore.server.replica.reads.leadership_checks import LeadershipChecks
+from kvstore.server.replica.replica import Replica
+from kvstore.server.replica.requests import ReadRequest, SectionResult, SectionStatus
+from kvstore.server.replica.scrub import comparisons
 from tests.replica.world import World
 from tests.simulation.seeds import Fits, first_failure, has_three_replicas, reports
 

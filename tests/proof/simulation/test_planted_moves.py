@@ -6,12 +6,12 @@ import pytest
 
 from kvstore.cluster.partition import planner
 from kvstore.cluster.partition.moves import Move
-from kvstore.control import moves
 from kvstore.proof.simulation import run as simulation
 from kvstore.proof.simulation.config import FaultProfile
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.run import SimulationRun
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
+from kvstore.server.control import moves
 from tests.simulation.seeds import (
     first_failure,
     has_three_replicas,

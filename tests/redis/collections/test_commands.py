@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.core.replies import NULL_ARRAY
-from kvstore.redis.core.transaction import CommandBlocked
+from kvstore.gateways.redis.core.replies import NULL_ARRAY
+from kvstore.gateways.redis.core.transaction import CommandBlocked
 from tests.redis.conftest import Commands
 
 WRONG_TYPE = "-WRONGTYPE Operation against a key holding the wrong kind of value"

@@ -16,16 +16,16 @@ from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_jobs import backup_rows
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.files.importer import Importer
-from kvstore.redis.collections import sweeper
-from kvstore.redis.core.buffer import TransactionBuffer
-from kvstore.redis.core.layout import MARKER
-from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from kvstore.redis.structures import maps
-from kvstore.redis.tree import budget, layout, pages
-from kvstore.redis.tree.ahead import LEASE_S
-from kvstore.redis.tree.cache import PageCache
-from kvstore.redis.tree.errors import BudgetExceeded
+from kvstore.gateways.redis.collections import sweeper
+from kvstore.gateways.redis.core.buffer import TransactionBuffer
+from kvstore.gateways.redis.core.layout import MARKER
+from kvstore.gateways.redis.core.transaction import RedisTransaction
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.structures import maps
+from kvstore.gateways.redis.tree import budget, layout, pages
+from kvstore.gateways.redis.tree.ahead import LEASE_S
+from kvstore.gateways.redis.tree.cache import PageCache
+from kvstore.gateways.redis.tree.errors import BudgetExceeded
 from tests.backup.files import write_file
 from tests.redis.conftest import TIMEOUT_S, Commands, words_of
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient, MemoryTransaction

@@ -9,9 +9,9 @@ import pytest
 
 from kvstore import AsyncClient, LocalCluster, Tls
 from kvstore.client.admin.access import UserManager
-from kvstore.redis.collections import sweeper
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from kvstore.redis.tree.layout import RESERVED
+from kvstore.gateways.redis.collections import sweeper
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.tree.layout import RESERVED
 from kvstore.security.access import Role
 from tests.redis.server.conftest import Peer
 

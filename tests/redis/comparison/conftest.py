@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
+from kvstore.gateways.redis.core.replies import encode
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.users import ClientFactory
 from kvstore.local.plan import HOST, free_ports
-from kvstore.redis.core.replies import encode
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from kvstore.redis.server.users import ClientFactory
 
 
 @pytest.fixture(scope="session")

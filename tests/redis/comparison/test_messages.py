@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.notifications import setting
+from kvstore.gateways.redis.notifications import setting
 from tests.redis.comparison.conftest import Connection, connected, gateway_port
 from tests.redis.comparison.test_replies import SEEDS, TOPICS, Words, in_memory, requests
 

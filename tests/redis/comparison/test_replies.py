@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, LocalCluster
-from kvstore.redis.server.users import ClientFactory
-from kvstore.redis.tree import node, pages, tree
+from kvstore.gateways.redis.server.users import ClientFactory
+from kvstore.gateways.redis.tree import node, pages, tree
 from tests.redis.comparison.conftest import connected, gateway_port
 from tests.redis.comparison.grammar import draw_command
 from tests.redis.memory import MemoryClient

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from kvstore.client import gateway_hooks
-from kvstore.redis.core.command import NO_KEYS, CommandFlag
-from kvstore.redis.server.gateway import ALL_COMMANDS
-from kvstore.redis.tracking.changes import UserTracking
+from kvstore.gateways.redis.core.command import NO_KEYS, CommandFlag
+from kvstore.gateways.redis.server.gateway import ALL_COMMANDS
+from kvstore.gateways.redis.tracking.changes import UserTracking
 from tests.redis.comparison.conftest import Connection, connected, gateway_port
 from tests.redis.comparison.test_replies import in_memory
 

@@ -14,8 +14,8 @@ import pytest
 from benchmarks.redis.applications.workloads import WORKLOADS
 from kvstore import AsyncClient, LocalCluster
 from kvstore.client.txn.parts import anchor_of
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.local.plan import HOST
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.libraries.test_job_queues import needs_bullmq
 
 pytestmark = pytest.mark.process

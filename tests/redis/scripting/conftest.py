@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.server.conftest import kv, peer
 
 __all__ = ["kv", "peer"]

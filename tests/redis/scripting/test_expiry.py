@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from kvstore import ReadOnly
-from kvstore.redis.scripting import library
-from kvstore.redis.scripting.script import sha1_of
-from kvstore.redis.server import session
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.scripting import library
+from kvstore.gateways.redis.scripting.script import sha1_of
+from kvstore.gateways.redis.server import session
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.redis.scripting import limits
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.scripting import limits
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from tests.redis.server.conftest import Peer
 
 pytestmark = pytest.mark.process
@@ -160,7 +160,7 @@ async def test_a_reply_that_contains_itself_ends_in_an_error(peer: Peer) -> None
 
 CONFINED = """
 import socket, sys
-from kvstore.redis.scripting.worker.__main__ import confine
+from kvstore.gateways.redis.scripting.worker.__main__ import confine
 confine()
 for attempt in (lambda: open(sys.argv[1]), socket.socket, lambda: bytearray(1 << 30)):
     try:

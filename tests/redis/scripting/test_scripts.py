@@ -9,10 +9,10 @@ from unittest.mock import Mock
 import pytest
 
 from kvstore import PermissionDenied, ResourceExhausted, TransactionConflict, Unavailable
-from kvstore.redis.scripting import library, pool, run
-from kvstore.redis.scripting.script import sha1_of
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from kvstore.redis.tree import pages
+from kvstore.gateways.redis.scripting import library, pool, run
+from kvstore.gateways.redis.scripting.script import sha1_of
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.tree import pages
 from tests.redis.memory import MemoryClient, MemoryTransaction
 from tests.redis.server.conftest import Peer
 

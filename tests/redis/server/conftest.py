@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.conftest import words_of
 from tests.redis.memory import MemoryClient
 from tests.support.virtual_time import VirtualLoop

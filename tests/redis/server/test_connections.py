@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.core import replies
-from kvstore.redis.server import limits
-from kvstore.redis.server.gateway import ALL_COMMANDS, GatewaySettings, RedisGateway
+from kvstore.gateways.redis.core import replies
+from kvstore.gateways.redis.server import limits
+from kvstore.gateways.redis.server.gateway import ALL_COMMANDS, GatewaySettings, RedisGateway
 from tests.redis.server.conftest import Peer, encoded
 
 

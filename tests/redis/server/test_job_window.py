@@ -3,8 +3,8 @@
 import asyncio
 
 from kvstore import Unavailable
-from kvstore.redis.server.job import JobReplies, JobRequest
-from kvstore.redis.server.job_window import JobWindow
+from kvstore.gateways.redis.server.job import JobReplies, JobRequest
+from kvstore.gateways.redis.server.job_window import JobWindow
 from tests.client.thin_world import ThinWorld
 
 TIMEOUT_S = 5.0

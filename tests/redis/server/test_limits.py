@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from kvstore.redis.core import replies
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.core import replies
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
 from tests.redis.server.conftest import Peer
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from kvstore import Seen, Unauthenticated, Unavailable
-from kvstore.redis.core.layout import KeyLayout
-from kvstore.redis.server import users
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.core.layout import KeyLayout
+from kvstore.gateways.redis.server import users
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 

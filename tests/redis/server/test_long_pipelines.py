@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 

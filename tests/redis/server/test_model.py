@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvstore import TransactionConflict
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from tests.redis.server.conftest import Peer
 
 WRONG_TYPE = "-WRONGTYPE Operation against a key holding the wrong kind of value"

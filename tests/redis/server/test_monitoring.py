@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.monitoring import expired_keys
-from kvstore.redis.monitoring.key_counts import SMALL_KEYS_MAX
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.monitoring import expired_keys
+from kvstore.gateways.redis.monitoring.key_counts import SMALL_KEYS_MAX
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer, encoded
 

@@ -13,10 +13,10 @@ from structlog.testing import capture_logs
 from kvstore import HistoryGone, PermissionDenied
 from kvstore.client.rights import OwnRights
 from kvstore.codec.key_ranges import KeyRangeSet
-from kvstore.redis.core.layout import KeyLayout
-from kvstore.redis.notifications import channels, setting
-from kvstore.redis.notifications.channels import GATEWAY_STATE
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.core.layout import KeyLayout
+from kvstore.gateways.redis.notifications import channels, setting
+from kvstore.gateways.redis.notifications.channels import GATEWAY_STATE
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 

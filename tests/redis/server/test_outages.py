@@ -9,9 +9,9 @@ from structlog.testing import capture_logs
 
 from kvstore import OutcomeUnknown, TransactionConflict, Unavailable
 from kvstore.client import gateway_hooks
-from kvstore.redis.core.doubts import WritesInDoubt
-from kvstore.redis.server.gateway import RedisGateway
-from kvstore.redis.server.orphans import Orphans
+from kvstore.gateways.redis.core.doubts import WritesInDoubt
+from kvstore.gateways.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.server.orphans import Orphans
 from tests.redis.conftest import COMMAND_TABLE
 from tests.redis.memory import MemoryClient, MemoryTransaction
 from tests.redis.server.conftest import Peer

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from kvstore import ReadOnly
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from kvstore.redis.server.gateway import RedisGateway
-from kvstore.redis.tree.layout import PAGES
+from kvstore.gateways.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.tree.layout import PAGES
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 

@@ -17,11 +17,11 @@ from kvstore import (
     SnapshotExpired,
     Unavailable,
 )
-from kvstore.redis.core import buffer, recent
-from kvstore.redis.server.gateway import RedisGateway
-from kvstore.redis.streams import delivery
-from kvstore.redis.tree import budget, pages
-from kvstore.redis.tree.layout import RESERVED
+from kvstore.gateways.redis.core import buffer, recent
+from kvstore.gateways.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.streams import delivery
+from kvstore.gateways.redis.tree import budget, pages
+from kvstore.gateways.redis.tree.layout import RESERVED
 from tests.redis.memory import MemoryTransaction
 from tests.redis.server.conftest import Peer
 from tests.redis.server.test_waiting import blocked

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from kvstore.redis.server.gateway import RedisGateway
-from kvstore.redis.server.pops import GRACE_S
+from kvstore.gateways.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.server.pops import GRACE_S
 from tests.redis.server.conftest import Peer, encoded
 
 FILL = "RPUSH list a b", "ZADD sorted 1 a 2 b", "SADD set a b"

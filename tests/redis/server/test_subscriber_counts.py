@@ -13,11 +13,11 @@ from kvstore import OutcomeUnknown, ReadOnly, ResourceExhausted, Unavailable
 from kvstore.client.rights import OwnRights
 from kvstore.cluster.errors import SHORT_OF_SPACE
 from kvstore.codec.key_ranges import KeyRangeSet
-from kvstore.redis.notifications.channels import RESERVED
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from kvstore.redis.server.limits import SUBSCRIPTIONS_MAX
-from kvstore.redis.subscribers import followed
-from kvstore.redis.subscribers.stored import BATCH_TOPICS
+from kvstore.gateways.redis.notifications.channels import RESERVED
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.limits import SUBSCRIPTIONS_MAX
+from kvstore.gateways.redis.subscribers import followed
+from kvstore.gateways.redis.subscribers.stored import BATCH_TOPICS
 from tests.redis.memory import MemoryClient, MemoryWatch
 from tests.redis.server.conftest import Peer
 

@@ -10,11 +10,11 @@ from unittest import mock
 import pytest
 
 from kvstore import OutcomeUnknown, Unavailable
-from kvstore.redis.collections import sweeper
-from kvstore.redis.core import sweep_plan
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from kvstore.redis.tree import layout, pages
-from kvstore.redis.tree.ahead import LEASE_S
+from kvstore.gateways.redis.collections import sweeper
+from kvstore.gateways.redis.core import sweep_plan
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.tree import layout, pages
+from kvstore.gateways.redis.tree.ahead import LEASE_S
 from tests.redis.conftest import Commands
 from tests.redis.memory import MemoryClient, MemoryTransaction
 from tests.redis.server.conftest import Peer

@@ -17,8 +17,8 @@ from kvstore import (
     SessionExpired,
     TransactionConflict,
 )
-from kvstore.redis.server.attempt import Attempt
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.server.attempt import Attempt
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from tests.redis.server.conftest import Peer
 from tests.support.garbage import VALUE, holders_of_values_in_garbage
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from kvstore import HistoryGone, PermissionDenied, Unavailable
-from kvstore.redis.server import execution
-from kvstore.redis.server.gateway import RedisGateway
-from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
+from kvstore.gateways.redis.server import execution
+from kvstore.gateways.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.server.limits import SUBSCRIBER_BYTES_MAX
 from tests.redis.server.conftest import Peer
 
 

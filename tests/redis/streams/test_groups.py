@@ -14,15 +14,15 @@ import pytest
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_jobs import backup_rows
 from kvstore.datatools.files.importer import Importer
-from kvstore.redis.collections.access import load, save
-from kvstore.redis.collections.stream_ids import PART_BITS
-from kvstore.redis.core.command import CommandGroup, CommandTable
-from kvstore.redis.core.layout import unpack_value
-from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.structures.stream import ID_BYTES, RedisStream, StreamMetadata
-from kvstore.redis.table import COMMAND_GROUPS
-from kvstore.redis.tree.cache import PageCache
-from kvstore.redis.tree.node import TreeNode
+from kvstore.gateways.redis.collections.access import load, save
+from kvstore.gateways.redis.collections.stream_ids import PART_BITS
+from kvstore.gateways.redis.core.command import CommandGroup, CommandTable
+from kvstore.gateways.redis.core.layout import unpack_value
+from kvstore.gateways.redis.core.transaction import RedisTransaction
+from kvstore.gateways.redis.structures.stream import ID_BYTES, RedisStream, StreamMetadata
+from kvstore.gateways.redis.table import COMMAND_GROUPS
+from kvstore.gateways.redis.tree.cache import PageCache
+from kvstore.gateways.redis.tree.node import TreeNode
 from tests.backup.files import write_file
 from tests.redis.collections.test_large import CountingClient, stored, sweep
 from tests.redis.conftest import Commands

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
-from kvstore.redis.tree import layout
-from kvstore.redis.tree.ahead import PagesAhead
-from kvstore.redis.tree.cache import PageCache
-from kvstore.redis.tree.collection import StoredCollection
-from kvstore.redis.tree.layout import RootLocation
-from kvstore.redis.tree.pages import PageBuffer
+from kvstore.gateways.redis.tree import layout
+from kvstore.gateways.redis.tree.ahead import PagesAhead
+from kvstore.gateways.redis.tree.cache import PageCache
+from kvstore.gateways.redis.tree.collection import StoredCollection
+from kvstore.gateways.redis.tree.layout import RootLocation
+from kvstore.gateways.redis.tree.pages import PageBuffer
 
 ROOT_LOCATION = RootLocation(b"redis/0/", b"key")
 

@@ -8,11 +8,11 @@ from random import Random
 import pytest
 
 from kvstore.codec.tags import routing_key
-from kvstore.redis.tree import budget, layout, node, pages, tree
-from kvstore.redis.tree.errors import BudgetExceeded, StalePage, UnreadableCollection
-from kvstore.redis.tree.layout import RootLocation
-from kvstore.redis.tree.node import TreeNode, decode_node
-from kvstore.redis.tree.root import decode_root
+from kvstore.gateways.redis.tree import budget, layout, node, pages, tree
+from kvstore.gateways.redis.tree.errors import BudgetExceeded, StalePage, UnreadableCollection
+from kvstore.gateways.redis.tree.layout import RootLocation
+from kvstore.gateways.redis.tree.node import TreeNode, decode_node
+from kvstore.gateways.redis.tree.root import decode_root
 from tests.redis.tree.memory import ROOT_LOCATION, MemoryCollection
 
 SEPARATOR = 3

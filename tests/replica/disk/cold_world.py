@@ -3,9 +3,9 @@
 from kvstore.cluster.ids import group_of
 from kvstore.codec.command import encode_command
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.requests import ReadRequest, SectionStatus
-from kvstore.storage.engine.engine import PAGE_S_MAX
-from kvstore.storage.engine.keys import is_data_key
+from kvstore.server.replica.requests import ReadRequest, SectionStatus
+from kvstore.server.storage.engine.engine import PAGE_S_MAX
+from kvstore.server.storage.engine.keys import is_data_key
 from tests.replica.world import LONG_TICKS, RAFT, RecordedReply, World
 
 KEYS_PER_PAGE = 4

@@ -10,10 +10,10 @@ from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.replica.disk.prefetch import READER_THREADS
-from kvstore.replica.reads import read_gate
-from kvstore.replica.requests import SectionStatus
-from kvstore.storage.apply.cold_reads import ColdReads
+from kvstore.server.replica.disk.prefetch import READER_THREADS
+from kvstore.server.replica.reads import read_gate
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.storage.apply.cold_reads import ColdReads
 from tests.replica.disk.cold_world import ColdWorld
 from tests.replica.world import LONG_TICKS, TICK_MS, value_of
 

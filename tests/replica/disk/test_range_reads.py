@@ -14,11 +14,11 @@ from kvstore.codec.transaction import (
     RangeCheck,
     encode_transaction,
 )
-from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import ResourceExhausted
-from kvstore.replica.requests import SectionStatus, SessionRead
-from kvstore.replica.scrub.scrubber import ScrubPolicy
-from kvstore.storage.state.partition_view import PartitionView
+from kvstore.server.control.compactor import CompactionPolicy
+from kvstore.server.replica.requests import SectionStatus, SessionRead
+from kvstore.server.replica.scrub.scrubber import ScrubPolicy
+from kvstore.server.storage.state.partition_view import PartitionView
 from tests.replica.disk.cold_world import KEYS_PER_PAGE, ColdWorld
 from tests.replica.world import LONG_TICKS, RecordedReply
 

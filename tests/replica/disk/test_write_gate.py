@@ -5,7 +5,7 @@ import pytest
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.transaction import Operations, PartitionTransaction, encode_transaction
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.replica.requests import SectionStatus
 from tests.replica.disk.cold_world import ColdWorld, command_of
 from tests.replica.world import LONG_TICKS, TICK_MS, value_of
 

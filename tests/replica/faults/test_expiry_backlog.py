@@ -28,12 +28,12 @@ from kvstore.codec.transaction import (
     encode_transaction,
     number_operand,
 )
-from kvstore.replica import expiry as expirer
-from kvstore.replica.expiry import LATE_MS
-from kvstore.replica.reads import read_server
-from kvstore.replica.requests import ReadRequest, SectionStatus
-from kvstore.storage.state import partition_view
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.replica import expiry as expirer
+from kvstore.server.replica.expiry import LATE_MS
+from kvstore.server.replica.reads import read_server
+from kvstore.server.replica.requests import ReadRequest, SectionStatus
+from kvstore.server.storage.state import partition_view
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.replica.world import LONG_TICKS, RAFT, TICK_MS, TICK_S, RecordedReply, World, value_of
 
 GROUP = group_of(PartitionId(0))

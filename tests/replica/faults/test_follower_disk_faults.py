@@ -6,8 +6,8 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cluster.ids import GroupId, ReplicaId, Term, group_of
-from kvstore.replica.requests import SectionStatus
-from kvstore.replica.space import Space
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.replica.space import Space
 from tests.replica.world import RAFT, TICK_MS, RecordedReply, World
 
 HANG_TICKS = 1250 // TICK_MS

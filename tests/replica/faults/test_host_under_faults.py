@@ -9,9 +9,9 @@ from random import Random
 import pytest
 
 from kvstore.cluster.ids import GroupId, ReplicaId, group_of
-from kvstore.control.compactor import CompactionPolicy
 from kvstore.proof.simulation.checkers import all_checkers
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.control.compactor import CompactionPolicy
+from kvstore.server.replica.requests import SectionStatus
 from tests.cluster.raft.election_monitor import DISK_TICKS_MAX
 from tests.replica.needless_elections import NeedlessElectionChecker
 from tests.replica.world import Member, RecordedReply, World, value_of

@@ -10,7 +10,7 @@ import pytest
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.errors import ResourceExhausted
-from kvstore.replica.requests import ReadRequest, SectionStatus
+from kvstore.server.replica.requests import ReadRequest, SectionStatus
 from tests.replica.world import LONG_TICKS, RecordedReply, World
 
 GROUP = GroupId(1)

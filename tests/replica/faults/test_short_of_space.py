@@ -9,8 +9,8 @@ from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.steps import Prepare, encode_abort, encode_prepare
 from kvstore.codec.transaction import Operations, PartitionTransaction, encode_transaction
-from kvstore.replica.requests import SectionStatus
-from kvstore.replica.space import Space
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.replica.space import Space
 from tests.replica.world import World, value_of
 from tests.storage.commands import Operation, delete, put
 

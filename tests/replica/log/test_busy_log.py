@@ -5,8 +5,8 @@ from __future__ import annotations
 from kvstore.cluster.ids import group_of
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
-from kvstore.replica.log.log_pipeline import STUCK_TICKS
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.replica.log.log_pipeline import STUCK_TICKS
+from kvstore.server.replica.requests import SectionStatus
 from tests.replica.world import RAFT, TICK_MS, World, value_of
 
 

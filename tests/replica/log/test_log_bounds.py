@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.messages import Entry
-from kvstore.commitlog.commit_log import LogPosition
 from kvstore.errors import CorruptionError, InvariantViolation
-from kvstore.replica.log.log_records import Bounds, encode_entries
-from kvstore.replica.log.log_store import LogStore
+from kvstore.server.commitlog.commit_log import LogPosition
+from kvstore.server.replica.log.log_records import Bounds, encode_entries
+from kvstore.server.replica.log.log_store import LogStore
 from tests.cluster.raft.memory_log import MemoryLogStorage
 from tests.replica.log.test_log_store import EVERYTHING, entries
 

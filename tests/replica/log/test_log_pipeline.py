@@ -9,9 +9,9 @@ from typing import TypeVar
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind, TimeoutNow
 from kvstore.cluster.raft.ready import HardState, Ready, Role
-from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.errors import ResourceExhausted
-from kvstore.replica.log.log_pipeline import (
+from kvstore.server.commitlog.commit_log import LogPosition, LogRecord
+from kvstore.server.replica.log.log_pipeline import (
     MESSAGES_MAX,
     RECORD_BYTES_TARGET,
     RETRY_TICKS,
@@ -19,7 +19,12 @@ from kvstore.replica.log.log_pipeline import (
     LogPipeline,
     PendingReady,
 )
-from kvstore.replica.log.log_records import Bounds, RecordKind, decode_entries, decode_hard_state
+from kvstore.server.replica.log.log_records import (
+    Bounds,
+    RecordKind,
+    decode_entries,
+    decode_hard_state,
+)
 
 T = TypeVar("T")
 ONE, TWO = GroupId(1), GroupId(2)

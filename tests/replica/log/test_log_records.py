@@ -10,8 +10,8 @@ from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term, member_of
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.byteslist import CodecError
-from kvstore.commitlog.commit_log import LogPosition, LogRecord
-from kvstore.replica.log.log_records import (
+from kvstore.server.commitlog.commit_log import LogPosition, LogRecord
+from kvstore.server.replica.log.log_records import (
     Bounds,
     MemberEpoch,
     RecordKind,
@@ -25,7 +25,7 @@ from kvstore.replica.log.log_records import (
     encode_hard_state,
     member_epoch_records,
 )
-from kvstore.replica.startup import ReplayedLogs
+from kvstore.server.replica.startup import ReplayedLogs
 
 U64 = st.integers(0, (1 << 64) - 1)
 

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import pytest
 
-from kvstore.commitlog.commit_log import LogPosition, LogRecord
-from kvstore.replica.log.times import TickTimes, TimedLog
+from kvstore.server.commitlog.commit_log import LogPosition, LogRecord
+from kvstore.server.replica.log.times import TickTimes, TimedLog
 
 
 def test_tick_times_report_the_maximum_and_p99_lag() -> None:

@@ -8,8 +8,8 @@ from kvstore.cluster.ids import MemberId, ReplicaId
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.codec.peer.host_messages import LeadershipRequest, LeadershipResponse
-from kvstore.replica.reads.fastest_peers import FastestPeers
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.replica.reads.fastest_peers import FastestPeers
+from kvstore.server.replica.requests import SectionStatus
 from tests.replica.world import NetworkTap, World
 
 ME, ALL_EVERY = ReplicaId(2), 64

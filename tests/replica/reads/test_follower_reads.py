@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.cluster.ids import GroupId, ReplicaId, group_of
 from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.replica.requests import SectionStatus
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import (
     LONG_TICKS,

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, group_of
 from kvstore.codec.read_level import split_bound
 from kvstore.codec.scan import Page, Scan, decode_page
-from kvstore.replica.requests import FollowerRead, SectionStatus, SessionRead, StaleRead
+from kvstore.server.replica.requests import FollowerRead, SectionStatus, SessionRead, StaleRead
 from tests.replica.world import LONG_TICKS, RAFT, RecordedReply, World
 
 KEYS = [b"{t}%d" % number for number in range(5)]

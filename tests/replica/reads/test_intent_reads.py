@@ -14,8 +14,8 @@ from kvstore.codec.read_level import split_bound
 from kvstore.codec.record import record_value
 from kvstore.codec.scan import Scan, ViewAction, decode_page
 from kvstore.codec.steps import Resolve, encode_resolve
-from kvstore.replica.reads.write_pauses import PAUSE_S_MAX
-from kvstore.replica.requests import ReadRequest, SectionStatus, SessionRead, StaleRead
+from kvstore.server.replica.reads.write_pauses import PAUSE_S_MAX
+from kvstore.server.replica.requests import ReadRequest, SectionStatus, SessionRead, StaleRead
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
 from tests.replica.world import RAFT, TICK_S, NetworkTap, stale_value_of, value_of
 from tests.storage.apply.partition import put

@@ -12,7 +12,7 @@ from kvstore.codec.peer.host_messages import (
     LeadershipResponse,
 )
 from kvstore.proof.simulation.checkers.checker import leadership_rows
-from kvstore.replica.requests import SectionStatus
+from kvstore.server.replica.requests import SectionStatus
 from kvstore.system.environment import PeerMessage
 from tests.replica.world import RAFT, NetworkTap, RecordedReply, World
 

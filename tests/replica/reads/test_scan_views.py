@@ -8,9 +8,9 @@ from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId, group_of
 from kvstore.codec.record import record_value
 from kvstore.codec.scan import Page, Scan, ViewAction, decode_page
 from kvstore.errors import CorruptionError
-from kvstore.replica.reads import scan_views
-from kvstore.replica.reads.scan_views import IDLE_TICKS_MAX, VIEW_SHARES, VIEWS_MAX
-from kvstore.replica.requests import ReadRequest, SectionStatus
+from kvstore.server.replica.reads import scan_views
+from kvstore.server.replica.reads.scan_views import IDLE_TICKS_MAX, VIEW_SHARES, VIEWS_MAX
+from kvstore.server.replica.requests import ReadRequest, SectionStatus
 from tests.replica.world import LONG_TICKS, RecordedReply, World, value_of
 
 U32_MAX = 2**32 - 1

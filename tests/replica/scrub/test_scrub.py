@@ -15,14 +15,14 @@ from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.record import HEADER_BYTES
 from kvstore.errors import CorruptionError, Quarantined, ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine, MemoryView
-from kvstore.replica.requests import SectionStatus
-from kvstore.replica.scrub import comparisons, scrubber
-from kvstore.replica.scrub.comparisons import ScrubResult
-from kvstore.replica.scrub.scrubber import ScrubPolicy
-from kvstore.replica.space import SpaceMonitor
-from kvstore.storage.engine.engine import EnginePage
-from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
-from kvstore.storage.state.position import encode_position
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.replica.scrub import comparisons, scrubber
+from kvstore.server.replica.scrub.comparisons import ScrubResult
+from kvstore.server.replica.scrub.scrubber import ScrubPolicy
+from kvstore.server.replica.space import SpaceMonitor
+from kvstore.server.storage.engine.engine import EnginePage
+from kvstore.server.storage.engine.keys import Keyspace, keyspace_prefix
+from kvstore.server.storage.state.position import encode_position
 from kvstore.system.environment import GroupMessage
 from tests.replica.snapshot.test_transfers import SnapshotScenario
 from tests.replica.world import LONG_TICKS, TICK_MS, Member, World, value_of

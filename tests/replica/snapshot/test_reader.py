@@ -12,10 +12,10 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.peer.snapshot import decode_complete_records
 from kvstore.errors import InvariantViolation
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.snapshot.reader import SnapshotChunkReader
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import replica_end, replica_prefix
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.replica.snapshot.reader import SnapshotChunkReader
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.engine.keys import replica_end, replica_prefix
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 from tests.storage.engine.contents import put_all
 
 GROUP = GroupId(7)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.replica.snapshot.throttle import CHUNKS_MAX, GROWTH_TICKS, PROMPT_S, SendWindow
+from kvstore.server.replica.snapshot.throttle import CHUNKS_MAX, GROWTH_TICKS, PROMPT_S, SendWindow
 
 QUICK_S = 0.001
 LATE_S = QUICK_S + 2 * PROMPT_S

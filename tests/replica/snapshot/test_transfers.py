@@ -12,15 +12,15 @@ import pytest
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.peer.host_messages import SnapshotAck, SnapshotChunk
-from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.checkers import all_checkers
-from kvstore.replica.snapshot import receiver as state_receiver
-from kvstore.replica.snapshot import sender as state_sender
-from kvstore.replica.snapshot import throttle as state_window
-from kvstore.storage.engine.engine import WriteBatch
-from kvstore.storage.engine.keys import replica_end, replica_prefix
-from kvstore.storage.state.position import load_generation
+from kvstore.server.control.compactor import CompactionPolicy
+from kvstore.server.replica.snapshot import receiver as state_receiver
+from kvstore.server.replica.snapshot import sender as state_sender
+from kvstore.server.replica.snapshot import throttle as state_window
+from kvstore.server.storage.engine.engine import WriteBatch
+from kvstore.server.storage.engine.keys import replica_end, replica_prefix
+from kvstore.server.storage.state.position import load_generation
 from kvstore.system.environment import GroupMessage, PeerMessage
 from tests.control.test_compactor import all_the_same, leads, load
 from tests.replica.world import LONG_TICKS, Member, World, value_of

@@ -15,11 +15,11 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.peer.snapshot import decode_inventory, encode_inventory, encode_range_end
 from kvstore.errors import CorruptionError
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.snapshot.reader import SnapshotChunkReader
-from kvstore.replica.snapshot.writer import SnapshotChunkWriter
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import replica_end, replica_prefix
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.replica.snapshot.reader import SnapshotChunkReader
+from kvstore.server.replica.snapshot.writer import SnapshotChunkWriter
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.engine.keys import replica_end, replica_prefix
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 from tests.storage.engine.contents import put_all
 
 GROUP, STREAM = GroupId(7), 99

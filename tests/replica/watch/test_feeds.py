@@ -9,13 +9,13 @@ from kvstore.cluster.ids import group_of
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
-from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import ResourceExhausted
-from kvstore.replica.log.log_pipeline import STUCK_TICKS
-from kvstore.replica.requests import SectionResult, WriteRequest
-from kvstore.replica.watch.events_call import EventsCall, EventsStatus
-from kvstore.replica.watch.key_ranges import WatchedRanges
-from kvstore.storage.state.history import ChangeHistory, HistoryPage
+from kvstore.server.control.compactor import CompactionPolicy
+from kvstore.server.replica.log.log_pipeline import STUCK_TICKS
+from kvstore.server.replica.requests import SectionResult, WriteRequest
+from kvstore.server.replica.watch.events_call import EventsCall, EventsStatus
+from kvstore.server.replica.watch.key_ranges import WatchedRanges
+from kvstore.server.storage.state.history import ChangeHistory, HistoryPage
 from tests.replica.watched import KEY, PUT, Ranges, WatchWorld
 from tests.replica.world import LONG_TICKS, RAFT, World
 
@@ -68,7 +68,7 @@ def test_a_writer_gets_its_response_before_watchers_do(world: WatchWorld) -> Non
 def test_many_watchers_of_one_key_are_notified_over_several_turns(
     world: WatchWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvstore.replica.watch.feeds.RESPONSES_PER_TURN", 2)
+    monkeypatch.setattr("kvstore.server.replica.watch.feeds.RESPONSES_PER_TURN", 2)
     calls = [world.poll() for _ in range(9)]
     here = world.revision()
     for value in (b"one", b"two"):
@@ -178,7 +178,7 @@ def test_a_caller_ahead_of_a_replica_gets_no_event_twice(world: WatchWorld, rang
 
 
 def test_a_long_history_is_paginated(world: WatchWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.replica.watch.feeds.FILTERED_READ_BYTES", 200)
+    monkeypatch.setattr("kvstore.server.replica.watch.feeds.FILTERED_READ_BYTES", 200)
     position = world.revision()
     keys = [b"key %d" % number for number in range(20)]
     for key in keys:
@@ -198,7 +198,7 @@ def test_a_long_history_is_paginated(world: WatchWorld, monkeypatch: pytest.Monk
 def test_events_over_the_response_limit_are_left_for_the_next_call(
     world: WatchWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvstore.replica.watch.events_call.RESPONSE_BYTES_MAX", 200)
+    monkeypatch.setattr("kvstore.server.replica.watch.events_call.RESPONSE_BYTES_MAX", 200)
     call = world.poll()
     keys = [b"key %d" % number for number in range(10)]
     command = [encode_command(bytes((PUT,)), [key], [b""]) for key in keys]

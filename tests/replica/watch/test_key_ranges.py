@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.codec.key_ranges import KeyRange
-from kvstore.replica.watch.key_ranges import PrefixIndex, WatchedRanges, range_prefix
+from kvstore.server.replica.watch.key_ranges import PrefixIndex, WatchedRanges, range_prefix
 
 keys = st.text("ab\x7f\xff", max_size=4).map(lambda text: text.encode("latin-1"))
 

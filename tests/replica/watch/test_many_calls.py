@@ -12,10 +12,14 @@ import pytest
 
 from kvstore.codec.scan import prefix_end
 from kvstore.codec.watch.history import RetentionCommand
-from kvstore.replica.watch import feeds, recent_changes
-from kvstore.replica.watch.events_call import EventsStatus
-from kvstore.replica.watch.feeds import REDIRECTS_PER_TICK, RESPONSES_PER_TURN, PartitionFeeds
-from kvstore.replica.watch.history import PREVIOUS_MS, HistoryLimits
+from kvstore.server.replica.watch import feeds, recent_changes
+from kvstore.server.replica.watch.events_call import EventsStatus
+from kvstore.server.replica.watch.feeds import (
+    REDIRECTS_PER_TICK,
+    RESPONSES_PER_TURN,
+    PartitionFeeds,
+)
+from kvstore.server.replica.watch.history import PREVIOUS_MS, HistoryLimits
 from kvstore.system.machine import COMPILED, installed_build
 from tests.replica.watched import RecordedPoll, WatchWorld
 

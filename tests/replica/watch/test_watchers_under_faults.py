@@ -10,8 +10,8 @@ import pytest
 from kvstore.cluster.ids import ReplicaId
 from kvstore.codec.command import encode_command
 from kvstore.codec.watch.events import decode_events
-from kvstore.control.compactor import CompactionPolicy
-from kvstore.replica.watch.events_call import EventsStatus
+from kvstore.server.control.compactor import CompactionPolicy
+from kvstore.server.replica.watch.events_call import EventsStatus
 from tests.replica.faults.test_host_under_faults import Faults
 from tests.replica.watched import PUT, Ranges, RecordedPoll, WatchWorld
 

@@ -20,21 +20,21 @@ from kvstore.codec.record import decode_record
 from kvstore.errors import CorruptionError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
-from kvstore.replica.log.times import TickTimes
-from kvstore.replica.requests import SectionStatus
 from kvstore.security import caller as identity
 from kvstore.security.access import NO_RIGHTS, Access
-from kvstore.service.admin import backup_service
-from kvstore.service.admin.backup_service import (
+from kvstore.server.replica.log.times import TickTimes
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.service.admin import backup_service
+from kvstore.server.service.admin.backup_service import (
     BACKUPS_PER_NODE_MAX,
     BACKUPS_PER_USER_MAX,
     BackupService,
 )
-from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
-from kvstore.service.load import LoadTracker
-from kvstore.service.node_context import NodeContext
-from kvstore.service.overload import OverloadControl
-from kvstore.service.rpc.handlers import with_error_status
+from kvstore.server.service.auth.caller_context import CALLER_CONTEXT, CallerContext
+from kvstore.server.service.load import LoadTracker
+from kvstore.server.service.node_context import NodeContext
+from kvstore.server.service.overload import OverloadControl
+from kvstore.server.service.rpc.handlers import with_error_status
 from tests.replica.world import World
 
 TICK_MS = 50

@@ -16,9 +16,9 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.service.admin import join_client as places
-from kvstore.service.admin.join_client import AssignedIdentity, Origin
-from kvstore.service.admin.rejoin import RejoinQuery, rejoin_requester
+from kvstore.server.service.admin import join_client as places
+from kvstore.server.service.admin.join_client import AssignedIdentity, Origin
+from kvstore.server.service.admin.rejoin import RejoinQuery, rejoin_requester
 
 QUERY = RejoinQuery(NodeId("n2"), ReplicaId(2), incarnation=22, new_incarnation=44, level=LEVEL)
 GRANTED = pb.RejoinResponse(

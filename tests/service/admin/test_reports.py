@@ -11,8 +11,8 @@ from kvstore.cluster.ids import GroupId, ReplicaId, member_of
 from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
-from kvstore.service.admin.reports import StatusReports
-from kvstore.service.node_context import NodeContext
+from kvstore.server.service.admin.reports import StatusReports
+from kvstore.server.service.node_context import NodeContext
 from tests.cluster.partition.maps import map_of
 
 MOVED_MEMBER = member_of(ReplicaId(2), 7)

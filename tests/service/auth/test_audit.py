@@ -11,12 +11,12 @@ import structlog
 from structlog.testing import capture_logs
 
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.node.logs import configure_logging
 from kvstore.security.access import Access
 from kvstore.security.caller import Caller
 from kvstore.security.login import new_token
-from kvstore.service.auth import audit
-from kvstore.service.auth.caller_context import CallerContext
+from kvstore.server.node.logs import configure_logging
+from kvstore.server.service.auth import audit
+from kvstore.server.service.auth.caller_context import CallerContext
 
 ADA = CallerContext(Caller("host:1", user="ada"), Access(), None, None)
 

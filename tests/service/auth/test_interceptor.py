@@ -18,16 +18,16 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Access, Role, TokenHash, User, hash_token
 from kvstore.security.caller import Caller
 from kvstore.security.login import Headers, forwarding_login, new_token, with_token
-from kvstore.service.auth import audit
-from kvstore.service.auth import interceptor as auth_interceptor
-from kvstore.service.auth.caller_context import (
+from kvstore.server.service.auth import audit
+from kvstore.server.service.auth import interceptor as auth_interceptor
+from kvstore.server.service.auth.caller_context import (
     CALLER_CONTEXT,
     CallerContext,
     require_readable_ranges,
 )
-from kvstore.service.auth.interceptor import AuthInterceptor
-from kvstore.service.rpc.handlers import Context, as_status
-from kvstore.storage.apply.meta_machine import MetaStateMachine
+from kvstore.server.service.auth.interceptor import AuthInterceptor
+from kvstore.server.service.rpc.handlers import Context, as_status
+from kvstore.server.storage.apply.meta_machine import MetaStateMachine
 from tests.cluster.partition.maps import map_of
 
 TOKEN = new_token()

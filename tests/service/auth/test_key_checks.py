@@ -27,8 +27,8 @@ from kvstore.codec.transaction import (
     encode_transaction,
 )
 from kvstore.security.access import Rights
-from kvstore.service.auth import key_checks
-from kvstore.service.auth.key_checks import (
+from kvstore.server.service.auth import key_checks
+from kvstore.server.service.auth.key_checks import (
     OperationsDenied,
     require_read_permission,
     require_write_permission,

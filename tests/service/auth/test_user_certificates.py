@@ -8,7 +8,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore.security.expiry import DAY_S
-from kvstore.service.auth.user_certificates import CERTIFICATES_MAX, SERIES_MAX, UserCertificates
+from kvstore.server.service.auth.user_certificates import (
+    CERTIFICATES_MAX,
+    SERIES_MAX,
+    UserCertificates,
+)
 
 
 class Node:

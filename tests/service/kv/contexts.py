@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
-from kvstore.replica.log.times import TickTimes
-from kvstore.service.load import LoadTracker
-from kvstore.service.node_context import NodeContext
-from kvstore.service.overload import OverloadControl
+from kvstore.server.replica.log.times import TickTimes
+from kvstore.server.service.load import LoadTracker
+from kvstore.server.service.node_context import NodeContext
+from kvstore.server.service.overload import OverloadControl
 from tests.replica.world import World
 
 ME = ReplicaId(1)

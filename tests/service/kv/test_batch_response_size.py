@@ -18,9 +18,9 @@ from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.scan import Scan, decode_page, encode_scan
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.replica.reads.read_server import RESPONSE_BYTES_MAX
-from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
-from kvstore.service.kv.kv_service import KVService
+from kvstore.server.replica.reads.read_server import RESPONSE_BYTES_MAX
+from kvstore.server.service.kv.batch import BatchReply, response_of, submit_sections
+from kvstore.server.service.kv.kv_service import KVService
 from tests.replica.world import LONG_TICKS, TICK_MS, World
 from tests.service.kv.contexts import context_of
 from tests.service.kv.test_quotas import Call

@@ -15,11 +15,11 @@ from kvstore.codec.read_level import encode_level_read, split_bound, with_bound
 from kvstore.codec.scan import Scan, ViewAction, decode_page, encode_scan
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed, Code
-from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.requests import SectionStatus
-from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
-from kvstore.service.kv.kv_service import KVService
-from kvstore.service.rpc.handlers import Context, with_error_status
+from kvstore.server.replica.admission import AdmissionLimits
+from kvstore.server.replica.requests import SectionStatus
+from kvstore.server.service.kv.batch import BatchReply, response_of, submit_sections
+from kvstore.server.service.kv.kv_service import KVService
+from kvstore.server.service.rpc.handlers import Context, with_error_status
 from tests.replica.world import LONG_TICKS, World
 from tests.service.kv.contexts import KEY, ME, Call, context_of
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvstore.service.kv.call_limiter import CallLimiter
+from kvstore.server.service.kv.call_limiter import CallLimiter
 
 
 async def test_calls_are_admitted_in_order_and_a_cancelled_one_takes_no_slot() -> None:

@@ -12,10 +12,10 @@ import pytest
 
 from kvstore import AsyncClient
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv import plain_calls
-from kvstore.service.kv.plain_calls import PlainCalls
-from kvstore.service.kv.quotas import ResponseQuota
-from kvstore.service.rpc.handlers import KV, service_methods
+from kvstore.server.service.kv import plain_calls
+from kvstore.server.service.kv.plain_calls import PlainCalls
+from kvstore.server.service.kv.quotas import ResponseQuota
+from kvstore.server.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import FakeCluster, running
 from tests.net.http2.support import grpcio_handler
 

@@ -14,14 +14,14 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Access
 from kvstore.security.caller import Caller
-from kvstore.service.auth import user_clients
-from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
-from kvstore.service.auth.user_clients import UserClients
-from kvstore.service.callers import CallerTracker
-from kvstore.service.kv.plain_calls import PlainCalls
-from kvstore.service.kv.plain_get_put import GetPutCalls
-from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
-from kvstore.service.rpc.handlers import KV, service_methods, with_begin_hooks
+from kvstore.server.service.auth import user_clients
+from kvstore.server.service.auth.caller_context import CALLER_CONTEXT, CallerContext
+from kvstore.server.service.auth.user_clients import UserClients
+from kvstore.server.service.callers import CallerTracker
+from kvstore.server.service.kv.plain_calls import PlainCalls
+from kvstore.server.service.kv.plain_get_put import GetPutCalls
+from kvstore.server.service.kv.quotas import SMALL_BYTES, ResponseQuota
+from kvstore.server.service.rpc.handlers import KV, service_methods, with_begin_hooks
 from tests.client.fake_cluster import dispatcher_of, every_section, hang, running
 from tests.service.local_server import LocalServer, link_of
 from tests.support.waiting import until

@@ -14,10 +14,10 @@ import pytest
 from kvstore import AsyncClient
 from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv import plain_watch, watch_outages
-from kvstore.service.kv.plain_watch import WatchCalls
-from kvstore.service.kv.watch_quotas import UnreadMessages
-from kvstore.service.rpc.handlers import KV, service_methods
+from kvstore.server.service.kv import plain_watch, watch_outages
+from kvstore.server.service.kv.plain_watch import WatchCalls
+from kvstore.server.service.kv.watch_quotas import UnreadMessages
+from kvstore.server.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, running
 from tests.net.http2.support import OPTIONS
 from tests.service.local_server import LocalServer

@@ -13,13 +13,13 @@ from kvstore.errors import ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2 import frames
 from kvstore.net.http2.handler import Handler
-from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
-from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
-from kvstore.service.kv.batch import BatchReply
-from kvstore.service.kv.quotas import ResponseQuota
-from kvstore.service.rpc.handlers import Context, with_error_status
+from kvstore.server.replica.requests import SectionResult, SectionStatus
+from kvstore.server.service.auth.caller_context import CALLER_CONTEXT, CallerContext
+from kvstore.server.service.kv.batch import BatchReply
+from kvstore.server.service.kv.quotas import ResponseQuota
+from kvstore.server.service.rpc.handlers import Context, with_error_status
 from tests.net.http2.support import Service, call_frames, frames_of, server_link
 from tests.service.local_server import LocalServer, link_of
 from tests.support.waiting import until

@@ -15,8 +15,8 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.security.access import Access
-from kvstore.service.kv.kv_service import KVService
-from kvstore.service.rpc.handlers import CallRefused, Context
+from kvstore.server.service.kv.kv_service import KVService
+from kvstore.server.service.rpc.handlers import CallRefused, Context
 from tests.replica.world import World
 from tests.service.kv.contexts import KEY, ME, Call, context_of
 from tests.service.kv.test_batches import write_to

@@ -10,9 +10,9 @@ import pytest
 from kvstore import AsyncClient
 from kvstore.client.watch.watch import run_of
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv import plain_watch, watch_read_ahead
-from kvstore.service.kv.plain_watch import WatchCalls
-from kvstore.service.kv.quotas import SMALL_BYTES
+from kvstore.server.service.kv import plain_watch, watch_read_ahead
+from kvstore.server.service.kv.plain_watch import WatchCalls
+from kvstore.server.service.kv.quotas import SMALL_BYTES
 from tests.client.fake_cluster import running
 from tests.support.waiting import until
 

@@ -13,8 +13,8 @@ from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo,
 from kvstore.cluster.partition.meta import ReplaceReplica, apply
 from kvstore.cluster.watermarks import LogProgress, Run
 from kvstore.net.wire.peer import PeerHandshake
-from kvstore.service.peer.handshake import _TOO_OLD_TICKS, PeerHandshakes
-from kvstore.service.peer.watermarks import PeerWatermarks
+from kvstore.server.service.peer.handshake import _TOO_OLD_TICKS, PeerHandshakes
+from kvstore.server.service.peer.watermarks import PeerWatermarks
 
 NODES = {"n1": "a:1", "n2": "b:1", "n3": "c:1"}
 ONE, TWO, THREE, FOUR, FIVE = map(ReplicaId, (1, 2, 3, 4, 5))

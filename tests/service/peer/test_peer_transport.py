@@ -19,12 +19,12 @@ from kvstore.local.plan import free_ports
 from kvstore.net.http2.traffic import TRAFFIC
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.peer import PeerHandshake
-from kvstore.service.peer.peer_service import PeerService
-from kvstore.service.peer.peer_transport import PeerTransport
-from kvstore.service.peer.rejection import HandshakeRejection
-from kvstore.service.rpc.handlers import PEER as PEER_SERVICE
-from kvstore.service.rpc.handlers import service_methods
-from kvstore.service.server import NodeServer
+from kvstore.server.service.peer.peer_service import PeerService
+from kvstore.server.service.peer.peer_transport import PeerTransport
+from kvstore.server.service.peer.rejection import HandshakeRejection
+from kvstore.server.service.rpc.handlers import PEER as PEER_SERVICE
+from kvstore.server.service.rpc.handlers import service_methods
+from kvstore.server.service.server import NodeServer
 from kvstore.system.environment import GroupMessage
 from tests.support.waiting import until
 

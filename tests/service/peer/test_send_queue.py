@@ -6,7 +6,7 @@ from random import Random
 
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind, TimeoutNow
-from kvstore.service.peer.send_queue import BULK_BYTES_MAX, SendQueue
+from kvstore.server.service.peer.send_queue import BULK_BYTES_MAX, SendQueue
 from kvstore.system.environment import GroupMessage
 
 ME, PEER = ReplicaId(1), ReplicaId(2)

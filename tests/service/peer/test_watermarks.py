@@ -9,7 +9,7 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
 from kvstore.cluster.watermarks import LogProgress, Run, Watermark
 from kvstore.net.wire.peer import PeerHandshake
-from kvstore.service.peer.watermarks import PeerWatermarks
+from kvstore.server.service.peer.watermarks import PeerWatermarks
 
 REPLICAS = _, PEER, _ = tuple(map(ReplicaId, (1, 2, 3)))
 FIRST_RUN, SECOND_RUN = Run(10, first_batch=1), Run(20, first_batch=6)

@@ -12,27 +12,34 @@ import pytest
 from google.protobuf.descriptor import ServiceDescriptor
 
 from kvstore.errors import InvalidArgument
-from kvstore.metrics.calls import MetricsCalls
 from kvstore.net.http2.handler import Handler
 from kvstore.net.methods import python_name
 from kvstore.net.status import CallFailed
-from kvstore.service.admin.access_service import AccessService
-from kvstore.service.admin.admin_service import AdminService
-from kvstore.service.admin.backup_service import BackupService
-from kvstore.service.admin.configure_service import ConfigureService
-from kvstore.service.admin.joining import JoinService
-from kvstore.service.admin.move_ends import MoveEndReporter
-from kvstore.service.admin.read_only_service import ReadOnlyService
-from kvstore.service.admin.rejoin import RejoinService
-from kvstore.service.admin.reshaping import ReshapeService
-from kvstore.service.admin.revision_service import RevisionService
-from kvstore.service.kv.events import EventCalls
-from kvstore.service.kv.kv_service import KVService
-from kvstore.service.kv.plain_calls import PlainCalls
-from kvstore.service.kv.plain_watch import WatchCalls
-from kvstore.service.kv.snapshots import SnapshotCalls
-from kvstore.service.peer.peer_service import PeerService
-from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, time_left_s, with_error_status
+from kvstore.server.metrics.calls import MetricsCalls
+from kvstore.server.service.admin.access_service import AccessService
+from kvstore.server.service.admin.admin_service import AdminService
+from kvstore.server.service.admin.backup_service import BackupService
+from kvstore.server.service.admin.configure_service import ConfigureService
+from kvstore.server.service.admin.joining import JoinService
+from kvstore.server.service.admin.move_ends import MoveEndReporter
+from kvstore.server.service.admin.read_only_service import ReadOnlyService
+from kvstore.server.service.admin.rejoin import RejoinService
+from kvstore.server.service.admin.reshaping import ReshapeService
+from kvstore.server.service.admin.revision_service import RevisionService
+from kvstore.server.service.kv.events import EventCalls
+from kvstore.server.service.kv.kv_service import KVService
+from kvstore.server.service.kv.plain_calls import PlainCalls
+from kvstore.server.service.kv.plain_watch import WatchCalls
+from kvstore.server.service.kv.snapshots import SnapshotCalls
+from kvstore.server.service.peer.peer_service import PeerService
+from kvstore.server.service.rpc.handlers import (
+    ADMIN,
+    KV,
+    PEER,
+    Context,
+    time_left_s,
+    with_error_status,
+)
 from tests.service.local_server import LocalServer, link_of
 from tests.support.waiting import until
 

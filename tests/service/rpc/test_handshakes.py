@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from kvstore.service.rpc import handshakes
-from kvstore.service.rpc.handshakes import TlsHandshakeQueue
+from kvstore.server.service.rpc import handshakes
+from kvstore.server.service.rpc.handshakes import TlsHandshakeQueue
 
 
 async def storm(names, before_leaving=lambda _tasks: None):

@@ -18,7 +18,7 @@ from structlog.testing import capture_logs
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import CallFailed
-from kvstore.service.rpc import listener
+from kvstore.server.service.rpc import listener
 from tests.net.http2.support import path
 from tests.service.local_server import LocalServer, link_of
 from tests.support.waiting import until
@@ -38,7 +38,9 @@ def lowest_free() -> int:
 
 def refuse_new_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes the server refuse new clients. Peers are still accepted."""
-    monkeypatch.setattr("kvstore.service.server.can_accept_client", lambda _descriptor: False)
+    monkeypatch.setattr(
+        "kvstore.server.service.server.can_accept_client", lambda _descriptor: False
+    )
 
 
 async def refusal_of(dialer: Dialer) -> CallFailed:

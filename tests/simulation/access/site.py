@@ -27,7 +27,7 @@ from kvstore.proof.workloads.probe_users import retry_until_acknowledged
 from kvstore.security.access import TOKEN_PREFIX, Role
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, with_token
-from kvstore.service.auth import audit
+from kvstore.server.service.auth import audit
 from tests.simulation.clusters import a_cluster
 from tests.simulation.stage import Program, Stage
 

@@ -17,10 +17,10 @@ from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.channel import SimulatedChannel
-from kvstore.replica.space import Space, SpaceMonitor
 from kvstore.security.access import Role, hash_token
 from kvstore.security.login import forwarding_login
-from kvstore.service.auth import user_clients
+from kvstore.server.replica.space import Space, SpaceMonitor
+from kvstore.server.service.auth import user_clients
 from tests.simulation.access.site import GET, PUT, RESERVE_BYTES, Site
 from tests.simulation.stage import key_in
 

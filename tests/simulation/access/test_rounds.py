@@ -9,12 +9,12 @@ from collections.abc import Callable
 
 import pytest
 
-from kvstore.node.restarted_meta import RestartedMeta
 from kvstore.proof.judge.finding import Violation
-from kvstore.replica.space import Space, SpaceMonitor
 from kvstore.security.login import forwarding_login
-from kvstore.service.admin import meta_calls
-from kvstore.service.auth import user_clients
+from kvstore.server.node.restarted_meta import RestartedMeta
+from kvstore.server.replica.space import Space, SpaceMonitor
+from kvstore.server.service.admin import meta_calls
+from kvstore.server.service.auth import user_clients
 from tests.simulation.access.rounds import run_round
 
 SEEDS_IN_CI = 8

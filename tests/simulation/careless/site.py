@@ -12,12 +12,12 @@ from structlog.testing import capture_logs
 from kvstore import AsyncClient, KVStoreError, ScrubVerdict, Unavailable
 from kvstore.cli.admin.status_summary import problems
 from kvstore.client.admin.access import UserManager
-from kvstore.node.lifecycle import RESTARTS_IN_PROCESS, exit_error, start_node
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
 from kvstore.proof.simulation.runtime.trace import RunTrace
+from kvstore.server.node.lifecycle import RESTARTS_IN_PROCESS, exit_error, start_node
 from tests.simulation.clusters import a_cluster
 from tests.simulation.stage import Stage
 

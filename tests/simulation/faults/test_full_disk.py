@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from kvstore.cluster.levels import LEVEL
-from kvstore.node.datadir.identity import read_identity
 from kvstore.proof.simulation.faults import profile_named
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.run import SimulationRun
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S
 from kvstore.proof.simulation.runtime.trace import RunTrace
+from kvstore.server.node.datadir.identity import read_identity
 
 
 def written_level(node: SimulatedNode) -> int:

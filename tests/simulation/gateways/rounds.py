@@ -14,8 +14,8 @@ from unittest.mock import patch
 from kvstore.client.txn import two_phase
 from kvstore.client.txn.large import pieces
 from kvstore.codec.routing import partition_for
+from kvstore.gateways.redis.tree.layout import PAGES
 from kvstore.proof.judge.finding import Violation
-from kvstore.redis.tree.layout import PAGES
 from tests.simulation.gateways.faults import FAULTS, lost_requests, no_fault
 from tests.simulation.gateways.model import PUBLISHED, Model
 from tests.simulation.gateways.site import Gateway, a_stage_for_gateways

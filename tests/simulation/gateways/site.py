@@ -8,8 +8,8 @@ import secrets
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from kvstore.storage.state.sessions import SESSIONS_MAX
+from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.server.storage.state.sessions import SESSIONS_MAX
 from tests.redis.server.conftest import Peer, encoded
 from tests.simulation.stage import a_stage
 

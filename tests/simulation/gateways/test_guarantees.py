@@ -7,9 +7,9 @@ import pytest
 from kvstore.client.txn.large import pieces
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.routing import partition_for
+from kvstore.gateways.redis.core.layout import KeyLayout
+from kvstore.gateways.redis.tree.layout import PAGES
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.redis.core.layout import KeyLayout
-from kvstore.redis.tree.layout import PAGES
 from tests.simulation.gateways import faults
 from tests.simulation.gateways.site import LARGE, Gateway, a_stage_for_gateways
 

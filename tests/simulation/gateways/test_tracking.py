@@ -8,8 +8,8 @@ import pytest
 
 from kvstore import DeadlineExceeded
 from kvstore.client import gateway_hooks
+from kvstore.gateways.redis.server.limits import SUBSCRIBER_BYTES_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
 from tests.simulation.gateways import faults
 from tests.simulation.gateways.caches import TrackingConnection
 from tests.simulation.gateways.site import Gateway, a_stage_for_gateways

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore import AsyncClient
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.gateways.redis.server.gateway import RedisGateway
 from kvstore.security.access import Role
 from tests.simulation.access.site import a_site
 from tests.simulation.gateways.site import Gateway

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore import InvalidArgument, PermissionDenied, PrefixSize
 from kvstore.client.scan import sizes
-from kvstore.redis.tree import layout
+from kvstore.gateways.redis.tree import layout
 from kvstore.security.access import Role
 from tests.simulation.stage import a_stage
 from tests.simulation.users import make_users

@@ -13,9 +13,9 @@ from kvstore.client.admin.recovery.steps import SET_ASIDE
 from kvstore.client.admin.recovery.survivors import RecoveryCalls
 from kvstore.datatools.archive.replace import Replacement
 from kvstore.datatools.archive.table import backup_table
-from kvstore.node.datadir.checksummed_file import decode_with_checksum, encode_with_checksum
-from kvstore.node.outdated.files import WATERMARKS_NAME
-from kvstore.node.recovery.copies import CopyReader
+from kvstore.server.node.datadir.checksummed_file import decode_with_checksum, encode_with_checksum
+from kvstore.server.node.outdated.files import WATERMARKS_NAME
+from kvstore.server.node.recovery.copies import CopyReader
 from tests.simulation.careless.site import a_site
 from tests.simulation.outdated.volumes import (
     SAVED_S,

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore import Stale, Unavailable
 from kvstore.client.admin.health import node_state
-from kvstore.node.outdated.files import read_outdated
+from kvstore.server.node.outdated.files import read_outdated
 from tests.docs.console import ROOT
 from tests.simulation.careless.site import a_site, edit
 from tests.simulation.outdated.volumes import (

@@ -16,7 +16,7 @@ from unittest.mock import patch
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.proof.simulation.node_checks import StepDownChecker
 from kvstore.proof.simulation.runtime.cpu import WorkCosts
-from kvstore.service.overload import OverloadControl
+from kvstore.server.service.overload import OverloadControl
 from tests.simulation.overload.load import CALLS, a_load
 
 SHARE = 0.1

@@ -9,7 +9,7 @@ from kvstore import ConditionFailed, Put, Unavailable
 from kvstore.cluster.overload import TicketRate
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method
-from kvstore.service.overload import OverloadControl
+from kvstore.server.service.overload import OverloadControl
 from tests.simulation.stage import a_stage, key_in
 
 KEY, OTHER = key_in(0), key_in(1)

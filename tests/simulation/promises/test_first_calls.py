@@ -11,13 +11,13 @@ import pytest
 
 from kvstore import Compare, Get, Put
 from kvstore.client.txn import two_phase
-from kvstore.control import intent_resolver
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.simulation import run as simulation
 from kvstore.proof.simulation.clients import worker
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.workloads.mixed import MixedWorkload
 from kvstore.proof.workloads.mixed.state import MixedState
+from kvstore.server.control import intent_resolver
 from tests.simulation import seeds
 from tests.simulation.stage import Stage
 

@@ -15,8 +15,8 @@ from kvstore.proof.judge.call import Feature
 from kvstore.proof.simulation.clients import worker
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.workloads.mixed import MixedWorkload, transactions
-from kvstore.replica.expiry import KeyExpirer
-from kvstore.service.kv.plain_calls import PlainCalls
+from kvstore.server.replica.expiry import KeyExpirer
+from kvstore.server.service.kv.plain_calls import PlainCalls
 from tests.simulation import seeds
 from tests.simulation.promises.test_first_calls import add_first_calls
 from tests.simulation.test_mixed import first_failure, is_lopsided, is_small
@@ -34,7 +34,9 @@ def busy_workers(monkeypatch):
 
 def test_a_put_that_revives_an_expired_key_is_found(monkeypatch):
     monkeypatch.setattr(KeyExpirer, "_expire_before_puts", lambda *_: None)
-    monkeypatch.setattr("kvstore.replica.expiry.EXPIRED_PER_TICK_MAX", 0)  # as behind a backlog
+    monkeypatch.setattr(
+        "kvstore.server.replica.expiry.EXPIRED_PER_TICK_MAX", 0
+    )  # as behind a backlog
     assert " ttl " in first_failure(monkeypatch, Feature.PUT, Feature.TTL, Feature.SCAN)
 
 

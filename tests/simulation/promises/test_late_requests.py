@@ -6,7 +6,7 @@ import pytest
 
 from kvstore import OutcomeUnknown, Put
 from kvstore.codec.command import OperationKind
-from kvstore.control import intent_resolver
+from kvstore.server.control import intent_resolver
 from tests.simulation.stage import a_stage, key_in, replica_of
 from tests.simulation.test_transaction_races import has_step
 

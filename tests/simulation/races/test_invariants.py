@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from kvstore.client.txn import two_phase
-from kvstore.control import intent_resolver
+from kvstore.server.control import intent_resolver
 from tests.simulation.races import calls as c
 from tests.simulation.races import faults as f
 from tests.simulation.races import redis_calls as r

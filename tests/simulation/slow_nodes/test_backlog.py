@@ -9,11 +9,11 @@ import pytest
 from kvstore import KVStoreError
 from kvstore.client.admin.health import describe_survival
 from kvstore.cluster.raft.messages import AppendRequest
-from kvstore.metrics.survival import count_at_risk
-from kvstore.node.settings import memory
-from kvstore.replica.apply_queue import ApplyQueue
-from kvstore.replica.host import Host
-from kvstore.replica.log.log_store import LogStore
+from kvstore.server.metrics.survival import count_at_risk
+from kvstore.server.node.settings import memory
+from kvstore.server.replica.apply_queue import ApplyQueue
+from kvstore.server.replica.host import Host
+from kvstore.server.replica.log.log_store import LogStore
 from tests.simulation.slow_nodes.trial import keys_of
 from tests.simulation.survival.operator import an_operator
 

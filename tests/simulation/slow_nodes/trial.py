@@ -11,10 +11,10 @@ import pytest
 
 from kvstore import KVStoreError, Stale
 from kvstore.client.admin.status import ClusterStatus
-from kvstore.control import fitness_guard
-from kvstore.control.candidates import transfer_candidates
 from kvstore.proof.simulation.clients.prober import key_in
-from kvstore.replica.host import Host
+from kvstore.server.control import fitness_guard
+from kvstore.server.control.candidates import transfer_candidates
+from kvstore.server.replica.host import Host
 from tests.simulation.careless.site import edit
 from tests.simulation.survival.operator import an_operator
 

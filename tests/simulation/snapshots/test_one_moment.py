@@ -11,10 +11,10 @@ from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.txn import two_phase
 from kvstore.client.txn.resolve import abort
 from kvstore.codec.command import OperationKind, decode_command
-from kvstore.control import intent_resolver
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
-from kvstore.storage.state.intents import Intent
+from kvstore.server.control import intent_resolver
+from kvstore.server.storage.state.intents import Intent
 from tests.simulation.snapshots.steps import OPEN, PAUSE, RESUME, at, attempts, read_snapshot, sent
 from tests.simulation.stage import Stage, key_in, replica_of
 

@@ -14,7 +14,7 @@ from kvstore.client.dispatch.core import TIMEOUT_S_DEFAULT
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
-from kvstore.replica.reads.pause_budget import COOLDOWN_S_MAX, OVERHEAD_S, PauseBudget
+from kvstore.server.replica.reads.pause_budget import COOLDOWN_S_MAX, OVERHEAD_S, PauseBudget
 from tests.simulation.snapshots.steps import (
     OPEN,
     PAUSE,

@@ -11,7 +11,7 @@ from kvstore.cli.admin.status_summary import problems
 from kvstore.client.admin.catching_up import wait_caught_up
 from kvstore.client.admin.health import describe_missing_zones, describe_survival
 from kvstore.client.admin.stopping import StopCheck
-from kvstore.metrics.survival import count_at_risk
+from kvstore.server.metrics.survival import count_at_risk
 from tests.simulation.survival.operator import an_operator
 
 LAYOUTS = "abc", "aabc", "aabb", "aaabc", "aabbc"

@@ -28,7 +28,7 @@ from kvstore.codec.transaction import (
     encode_transaction,
 )
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands
 
 GROUP = GroupId(1)

@@ -22,12 +22,12 @@ from kvstore.codec.scan import Scan
 from kvstore.errors import CorruptionError, InvariantViolation, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.applier import apply_batch
-from kvstore.storage.apply.header_cache import RECORDS_PER_READ, HeaderCache
-from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.engine.rocks_engine import RocksEngine
-from kvstore.storage.state.partition_state import PartitionState
-from kvstore.storage.state.position import load_position
+from kvstore.server.storage.apply.applier import apply_batch
+from kvstore.server.storage.apply.header_cache import RECORDS_PER_READ, HeaderCache
+from kvstore.server.storage.engine.engine import Engine, WriteBatch
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.state.partition_state import PartitionState
+from kvstore.server.storage.state.position import load_position
 from tests.storage.commands import (
     Log,
     Model,

@@ -25,8 +25,8 @@ from kvstore.codec.transaction import (
     number_operand,
 )
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.storage.apply import changes
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.apply import changes
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.apply.partition import (
     GROUP,
     K,

@@ -28,11 +28,11 @@ from kvstore.codec.transaction import (
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.header_cache import HeaderCache
-from kvstore.storage.engine.engine import WriteBatch
-from kvstore.storage.engine.keys import replica_end, replica_prefix
-from kvstore.storage.state.history import HistoryPage
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.apply.header_cache import HeaderCache
+from kvstore.server.storage.engine.engine import WriteBatch
+from kvstore.server.storage.engine.keys import replica_end, replica_prefix
+from kvstore.server.storage.state.history import HistoryPage
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands
 from tests.storage.model import OPERANDS
 

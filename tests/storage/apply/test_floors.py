@@ -5,7 +5,7 @@ from kvstore.codec.command import Floors, OperationKind, encode_floors, with_rul
 from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands, command, put
 
 

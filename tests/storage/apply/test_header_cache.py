@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvstore.storage.apply.header_cache import (
+from kvstore.server.storage.apply.header_cache import (
     ABSENT,
     HeaderCache,
     PackedHeader,

@@ -14,11 +14,11 @@ from kvstore.errors import InvariantViolation
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.security.access import AccessChange, User
 from kvstore.security.access_format import encode_access_change
-from kvstore.storage.apply.meta_machine import MetaStateMachine
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import replica_end, replica_prefix
-from kvstore.storage.state.partition_state import PartitionState
-from kvstore.storage.state.position import load_position
+from kvstore.server.storage.apply.meta_machine import MetaStateMachine
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.engine.keys import replica_end, replica_prefix
+from kvstore.server.storage.state.partition_state import PartitionState
+from kvstore.server.storage.state.position import load_position
 from tests.cluster.partition.maps import map_of
 from tests.storage.commands import apply_commands, command, put
 

@@ -29,7 +29,7 @@ from kvstore.codec.results import CommandOutcome, decode_results
 from kvstore.codec.steps import ID_BYTES, StepStatus, decode_step_result, keys_of
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage import model
 from tests.storage.apply.partition import operations
 from tests.storage.apply.test_determinism import (

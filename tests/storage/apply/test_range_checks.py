@@ -11,8 +11,8 @@ from kvstore.codec.command import OperationKind
 from kvstore.codec.scan import Scan
 from kvstore.codec.steps import Prepare, StepResult, StepStatus, decode_step_result, encode_prepare
 from kvstore.codec.transaction import KEYS_END, Operations, PartitionTransaction, RangeCheck
-from kvstore.storage.apply import changes, range_checks, two_phase
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.apply import changes, range_checks, two_phase
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.apply.participant import Participant, T, U
 from tests.storage.apply.partition import GROUP, K, Step, change, delete, expire, put
 

@@ -17,9 +17,9 @@ from kvstore.codec.steps import (
     encode_resolve,
 )
 from kvstore.codec.transaction import Operations, PartitionTransaction
-from kvstore.storage.apply import changes
-from kvstore.storage.apply import two_phase as steps
-from kvstore.storage.state.intents import TxnStatuses
+from kvstore.server.storage.apply import changes
+from kvstore.server.storage.apply import two_phase as steps
+from kvstore.server.storage.state.intents import TxnStatuses
 from tests.storage.apply.participant import Participant, T, U
 from tests.storage.apply.partition import K, Step, change, delete, get, increment, operations, put
 from tests.storage.commands import apply_commands

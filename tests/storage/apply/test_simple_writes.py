@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply import applier
-from kvstore.storage.apply.simple_writes import SimpleWrites
+from kvstore.server.storage.apply import applier
+from kvstore.server.storage.apply.simple_writes import SimpleWrites
 from tests.storage.apply.test_determinism import commands, everything, one_by_one, retention_entries
 
 PUT = encode_command(bytes([OperationKind.PUT]), [b"key"], [b"value"])

@@ -10,8 +10,8 @@ import pytest
 
 from kvstore.codec.change import Action
 from kvstore.codec.transaction import Branch, Comparison, Relation, Subject
-from kvstore.storage.apply import changes, journal, stored_records
-from kvstore.storage.apply.stored_records import PREFIX_BYTES
+from kvstore.server.storage.apply import changes, journal, stored_records
+from kvstore.server.storage.apply.stored_records import PREFIX_BYTES
 from tests.storage import model_logs
 from tests.storage.apply.partition import K, Partition, change, delete, get, put, transaction
 from tests.storage.apply.test_determinism import RejectingEngine, everything, interrupted

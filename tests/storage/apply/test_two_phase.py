@@ -26,8 +26,8 @@ from kvstore.codec.transaction import (
 )
 from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
-from kvstore.storage.apply import two_phase as steps
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.apply import two_phase as steps
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.apply.participant import Participant, T, U
 from tests.storage.apply.partition import (
     K,

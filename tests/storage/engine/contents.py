@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.storage.engine.engine import Engine
+from kvstore.server.storage.engine.engine import Engine
 
 HUGE = 1 << 40
 

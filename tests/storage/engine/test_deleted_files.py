@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.storage.engine.rocks_errors import operating_error
+from kvstore.server.storage.engine.rocks_errors import operating_error
 from kvstore.system.file_errors import Shortage
 
 MESSAGE = "IO error: No such file or directory: While open a file for random read: 000040.sst"

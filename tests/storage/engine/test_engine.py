@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from kvstore.errors import InvariantViolation
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
 from tests.storage.engine.contents import HUGE, everything, put_all
 
 AWKWARD_KEYS = [

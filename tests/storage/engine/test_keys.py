@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import GroupId
-from kvstore.storage.engine.keys import (
+from kvstore.server.storage.engine.keys import (
     Keyspace,
     NodeRecord,
     generation_key,

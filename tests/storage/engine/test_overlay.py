@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine.overlay import OverlayEngine
+from kvstore.server.storage.engine.overlay import OverlayEngine
 from tests.storage.engine.contents import everything, put_all
 
 KEYS = st.text("abc", min_size=1, max_size=3).map(str.encode)

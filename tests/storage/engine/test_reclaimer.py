@@ -13,19 +13,19 @@ import pytest
 
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import ResourceExhausted
-from kvstore.storage.apply import applier
-from kvstore.storage.apply.header_cache import HeaderCache
-from kvstore.storage.engine.garbage import KEYS_END, GarbageTracker, TableFile
-from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
-from kvstore.storage.engine.reclaimer import (
+from kvstore.server.storage.apply import applier
+from kvstore.server.storage.apply.header_cache import HeaderCache
+from kvstore.server.storage.engine.garbage import KEYS_END, GarbageTracker, TableFile
+from kvstore.server.storage.engine.keys import Keyspace, keyspace_prefix
+from kvstore.server.storage.engine.reclaimer import (
     ERASURE_INTERVAL_S,
     PAUSE_S_MAX,
     STEP_BYTES,
     Compactable,
     Reclaimer,
 )
-from kvstore.storage.engine.rocks_engine import RocksEngine
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage import commands
 
 MIB = 1 << 20

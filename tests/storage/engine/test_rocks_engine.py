@@ -22,12 +22,12 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.errors import ConfigurationError, CorruptionError, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.header_cache import HeaderCache
-from kvstore.storage.engine import rocks_engine
-from kvstore.storage.engine.engine import EngineStopped, WriteStall
-from kvstore.storage.engine.rocks_engine import BLOCK_CACHE_BYTES_DEFAULT, RocksEngine
-from kvstore.storage.engine.rocks_errors import operating_error
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.apply.header_cache import HeaderCache
+from kvstore.server.storage.engine import rocks_engine
+from kvstore.server.storage.engine.engine import EngineStopped, WriteStall
+from kvstore.server.storage.engine.rocks_engine import BLOCK_CACHE_BYTES_DEFAULT, RocksEngine
+from kvstore.server.storage.engine.rocks_errors import operating_error
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands
 from tests.storage.engine.contents import HUGE, everything, put_all
 from tests.support.limits import descriptors_left, limited
@@ -118,7 +118,7 @@ def test_a_folder_in_use_is_refused(folder: Path) -> None:
 def test_a_folder_in_use_by_another_process_is_refused(folder: Path) -> None:
     code = (
         "import sys\n"
-        "from kvstore.storage.engine.rocks_engine import RocksEngine\n"
+        "from kvstore.server.storage.engine.rocks_engine import RocksEngine\n"
         "engine = RocksEngine(sys.argv[1])\n"
         "print('open', flush=True)\n"
         "sys.stdin.read()\n"
@@ -309,7 +309,7 @@ def test_only_flushed_data_survives_a_kill(tmp_path: Path) -> None:
     path = str(tmp_path / "engine")
     code = (
         "import os, sys\n"
-        "from kvstore.storage.engine.rocks_engine import RocksEngine\n"
+        "from kvstore.server.storage.engine.rocks_engine import RocksEngine\n"
         "from tests.storage.engine.test_engine import put_all\n"
         "engine = RocksEngine(sys.argv[1])\n"
         "put_all(engine, {b'a': b'1', b'b': b'1'})\n"

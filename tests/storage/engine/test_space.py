@@ -15,11 +15,11 @@ import pytest
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command, with_clock
-from kvstore.storage.apply.header_cache import HeaderCache
-from kvstore.storage.engine import reclaimer, rocks_engine
-from kvstore.storage.engine.keys import replica_end, replica_prefix
-from kvstore.storage.engine.rocks_engine import RocksEngine
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.apply.header_cache import HeaderCache
+from kvstore.server.storage.engine import reclaimer, rocks_engine
+from kvstore.server.storage.engine.keys import replica_end, replica_prefix
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.commands import Operation, apply_commands, delete, put
 
 MIB = 1 << 20

@@ -12,13 +12,13 @@ import pytest
 
 from kvstore.cluster.ids import GroupId
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine import empty_ranges, rocks_engine
-from kvstore.storage.engine.empty_ranges import SPLITS_MAX, EmptyRanges
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
-from kvstore.storage.engine.rocks_engine import RocksEngine
-from kvstore.storage.engine.rocks_pages import SKIPPED_MAX
-from kvstore.storage.state.expiry import ExpiryIndex, expiry_key
+from kvstore.server.storage.engine import empty_ranges, rocks_engine
+from kvstore.server.storage.engine.empty_ranges import SPLITS_MAX, EmptyRanges
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.engine.keys import Keyspace, keyspace_prefix
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.engine.rocks_pages import SKIPPED_MAX
+from kvstore.server.storage.state.expiry import ExpiryIndex, expiry_key
 
 DELETED = 5000
 HUGE = 1 << 30

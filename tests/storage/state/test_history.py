@@ -13,8 +13,8 @@ from kvstore.codec.watch.events import Events, decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.errors import HistoryGone, ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.engine.engine import Engine, WriteBatch
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.commands import DELETE, PUT, Operation, apply_commands, command, delete, put
 
 GROUP = GroupId(3)

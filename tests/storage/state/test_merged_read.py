@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from kvstore.codec.merged_page import MERGED_BYTES_MAX, MERGED_KEYS_MAX
 from kvstore.codec.scan import Scan
-from kvstore.storage.engine.rocks_engine import RocksEngine
-from kvstore.storage.state.merged_read import read_merged
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.engine.rocks_engine import RocksEngine
+from kvstore.server.storage.state.merged_read import read_merged
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.engine.test_engine import AWKWARD_KEYS
 
 PARTITIONS = 4
@@ -23,7 +23,7 @@ KEYS = st.sampled_from(AWKWARD_KEYS[1:]) | st.binary(min_size=1, max_size=2)
 def no_time_limit():
     """On a busy machine, any read may run out of time."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("kvstore.storage.state.merged_read._SKIPPING_S_MAX", math.inf)
+        patch.setattr("kvstore.server.storage.state.merged_read._SKIPPING_S_MAX", math.inf)
         yield
 
 

@@ -10,8 +10,8 @@ import pytest
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.codec.command import RequestId
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.state.packed_sessions import PackedSessions, Session
-from kvstore.storage.state.sessions import SESSIONS_MAX, SessionTable
+from kvstore.server.storage.state.packed_sessions import PackedSessions, Session
+from kvstore.server.storage.state.sessions import SESSIONS_MAX, SessionTable
 
 GROUP = GroupId(1)
 

@@ -11,11 +11,11 @@ from kvstore.codec.record import encode_record
 from kvstore.codec.scan import Page, Scan
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Keyspace, generation_key, keyspace_prefix
-from kvstore.storage.state.partition_state import PartitionState
-from kvstore.storage.state.partition_view import PAGE_BYTES_MAX, PAGE_KEYS_MAX
-from kvstore.storage.state.position import Generation, encode_generation
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.engine.keys import Keyspace, generation_key, keyspace_prefix
+from kvstore.server.storage.state.partition_state import PartitionState
+from kvstore.server.storage.state.partition_view import PAGE_BYTES_MAX, PAGE_KEYS_MAX
+from kvstore.server.storage.state.position import Generation, encode_generation
 from tests.storage.commands import keys
 from tests.storage.engine.contents import put_all
 

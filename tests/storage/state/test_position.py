@@ -9,10 +9,10 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.errors import CorruptionError
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine.engine import Engine
-from kvstore.storage.engine.keys import Keyspace, generation_key, keyspace_prefix
-from kvstore.storage.state.partition_state import PartitionState
-from kvstore.storage.state.position import (
+from kvstore.server.storage.engine.engine import Engine
+from kvstore.server.storage.engine.keys import Keyspace, generation_key, keyspace_prefix
+from kvstore.server.storage.state.partition_state import PartitionState
+from kvstore.server.storage.state.position import (
     AppliedPosition,
     Generation,
     check_not_quarantined,

@@ -15,9 +15,9 @@ from kvstore.codec.results import CommandOutcome, Refusal, Results, decode_resul
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine.engine import Engine, WriteBatch
-from kvstore.storage.state import sessions
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.engine.engine import Engine, WriteBatch
+from kvstore.server.storage.state import sessions
+from kvstore.server.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands
 
 GROUP = GroupId(1)

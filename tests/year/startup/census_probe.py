@@ -136,7 +136,7 @@ def _engine_rows(objects: list[object]) -> Counter[str]:
     engines = [each for each in objects if type(each).__name__ == "RocksEngine"]
     if not engines:
         return Counter()
-    from kvstore.storage.engine.keys import Keyspace, keyspace_prefix_of
+    from kvstore.server.storage.engine.keys import Keyspace, keyspace_prefix_of
 
     async def scan() -> Counter[str]:
         (engine,) = (each for each in engines if not each.is_closed)

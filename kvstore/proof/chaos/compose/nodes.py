@@ -13,11 +13,11 @@ from string import Template
 from typing import Any, Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.node.settings.settings_fields import parse_nodes
-from kvstore.node.settings.settings_file import parse_settings
 from kvstore.parsing.misspelt import PREFIX
 from kvstore.parsing.values import split_list
 from kvstore.proof.chaos.compose.users_file import Settings, UsersFile, mounts_of
+from kvstore.server.node.settings.settings_fields import parse_nodes
+from kvstore.server.node.settings.settings_file import parse_settings
 from kvstore.small_files import read_small_file
 
 _FILE_SETTINGS: Final = ("config", "tls_ca", "tls_cert", "tls_key")

@@ -15,9 +15,9 @@ from kvstore.proof.simulation.checkers.checker import (
     ReplicaChange,
     ReplicaChecker,
 )
-from kvstore.replica.log.log_pipeline import RECORD_BYTES_TARGET
-from kvstore.replica.scrub.scrubber import HASH_JOBS_MAX
-from kvstore.storage.state.sessions import WINDOW
+from kvstore.server.replica.log.log_pipeline import RECORD_BYTES_TARGET
+from kvstore.server.replica.scrub.scrubber import HASH_JOBS_MAX
+from kvstore.server.storage.state.sessions import WINDOW
 
 _INVARIANT: Final = "bounded hosts"
 _BATCH_BYTES_MAX: Final = 64 << 20

@@ -12,13 +12,13 @@ from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.raft.status import RaftStatus
 from kvstore.codec.peer.host_messages import ROW_LENGTH, LeadershipRequest, LeadershipResponse
-from kvstore.commitlog.commit_log import CommitLog
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.engine import SimulatedEngine
 from kvstore.proof.simulation.runtime.kernel import Kernel
-from kvstore.replica.host import Host
-from kvstore.replica.log.log_store import LogStore
-from kvstore.replica.replica import Replica
+from kvstore.server.commitlog.commit_log import CommitLog
+from kvstore.server.replica.host import Host
+from kvstore.server.replica.log.log_store import LogStore
+from kvstore.server.replica.replica import Replica
 from kvstore.system.environment import GroupMessage
 
 _ALL_BYTES: Final = 1 << 62

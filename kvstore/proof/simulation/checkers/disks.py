@@ -21,7 +21,6 @@ from kvstore.codec.peer.host_messages import (
     ReportResponse,
     UnfitToLead,
 )
-from kvstore.commitlog.commit_log import CommitLog, LogPosition, LogRecord
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import (
     Checker,
@@ -32,10 +31,11 @@ from kvstore.proof.simulation.checkers.checker import (
     leadership_rows,
     voters_of,
 )
-from kvstore.replica.log.log_pipeline import AppendLog
-from kvstore.replica.log.log_records import RecordKind, decode_entry_heads, decode_hard_state
-from kvstore.replica.log.log_store import LogStore
-from kvstore.replica.replica import Replica
+from kvstore.server.commitlog.commit_log import CommitLog, LogPosition, LogRecord
+from kvstore.server.replica.log.log_pipeline import AppendLog
+from kvstore.server.replica.log.log_records import RecordKind, decode_entry_heads, decode_hard_state
+from kvstore.server.replica.log.log_store import LogStore
+from kvstore.server.replica.replica import Replica
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 # Cached: the hard state is needed for every message, but rarely changes.

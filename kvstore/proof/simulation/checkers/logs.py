@@ -19,7 +19,7 @@ from kvstore.proof.simulation.checkers.checker import (
     ReplicaChecker,
     is_sole_voter,
 )
-from kvstore.replica.log.log_store import LogStore
+from kvstore.server.replica.log.log_store import LogStore
 from kvstore.system.environment import GroupMessage
 
 _INVARIANT: Final = "leader completeness"

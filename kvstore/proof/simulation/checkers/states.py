@@ -20,7 +20,7 @@ from kvstore.proof.simulation.checkers.checker import (
     ReplicaChecker,
 )
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.storage.state.partition_state import PartitionState
+from kvstore.server.storage.state.partition_state import PartitionState
 
 _ALL_BYTES: Final = 1 << 62
 _FINGERPRINTS_KEPT: Final = 64

@@ -15,7 +15,7 @@ from kvstore.errors import KVStoreError
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.machine import MachineState
-from kvstore.replica.snapshot.receiver import SnapshotReceiver
+from kvstore.server.replica.snapshot.receiver import SnapshotReceiver
 
 INTERRUPTION_KINDS: Final = ("kill receiver", "kill sender", "change sender")
 _POLL_S: Final = 0.02

@@ -10,9 +10,9 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.record import HEADER
 from kvstore.codec.watch.events import Events, decode_events, encode_events
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine.engine import WriteBatch, WriteStall
-from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
-from kvstore.storage.state.position import load_generation
+from kvstore.server.storage.engine.engine import WriteBatch, WriteStall
+from kvstore.server.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
+from kvstore.server.storage.state.position import load_generation
 
 UNDAMAGED_PREFIXES: Final = (b"{bank}", b"mixed/data/")
 """Keys with these prefixes are never damaged.

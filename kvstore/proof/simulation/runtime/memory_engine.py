@@ -8,7 +8,7 @@ from threading import Lock
 from typing import Self
 
 from kvstore.errors import CorruptionError, InvariantViolation
-from kvstore.storage.engine.engine import EnginePage, ShortScan, WriteBatch, no_short_scan
+from kvstore.server.storage.engine.engine import EnginePage, ShortScan, WriteBatch, no_short_scan
 
 _ENTRY_BYTES = 24
 

@@ -17,9 +17,9 @@ from kvstore.proof.simulation.runtime.network import SimulatedNetwork
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
 from kvstore.proof.simulation.runtime.sockets import Outgoing, SimulatedSocket
-from kvstore.service.peer.peer_service import REFUSED_PERMANENTLY, ROUNDS
-from kvstore.service.peer.peer_transport import PING_TIMEOUT_S
-from kvstore.service.peer.send_queue import SendQueue
+from kvstore.server.service.peer.peer_service import REFUSED_PERMANENTLY, ROUNDS
+from kvstore.server.service.peer.peer_transport import PING_TIMEOUT_S
+from kvstore.server.service.peer.send_queue import SendQueue
 from kvstore.system.environment import GroupMessage
 
 _BACKOFF_S_MIN: Final = 0.05

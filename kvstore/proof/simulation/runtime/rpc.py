@@ -23,8 +23,8 @@ from kvstore.proof.simulation.runtime.cpu import SimulatedCpu
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, Login
-from kvstore.service.kv.call_limiter import CallLimiter
-from kvstore.service.rpc.listener import ACCEPTS_PER_TURN
+from kvstore.server.service.kv.call_limiter import CallLimiter
+from kvstore.server.service.rpc.listener import ACCEPTS_PER_TURN
 
 _HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 """Clients call it only with a long, unknown name, to see whether large packets pass."""

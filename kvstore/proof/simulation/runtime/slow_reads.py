@@ -12,7 +12,7 @@ from random import Random
 from typing import Final, TypeVar
 
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.storage.engine.engine import (
+from kvstore.server.storage.engine.engine import (
     PAGE_S_MAX,
     Engine,
     EnginePage,

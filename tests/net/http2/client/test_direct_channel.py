@@ -16,8 +16,8 @@ from kvstore.client.admin.scrub import SCRUB
 from kvstore.client.transport.channel import GET_MAP, STATUS, DirectChannel
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.service.rpc.handlers import ADMIN, service_methods
-from kvstore.service.server import NodeServer
+from kvstore.server.service.rpc.handlers import ADMIN, service_methods
+from kvstore.server.service.server import NodeServer
 from tests.net.http2.support import OPTIONS, grpcio_handler, unused_port
 from tests.support.waiting import until
 

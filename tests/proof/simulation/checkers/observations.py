@@ -15,12 +15,12 @@ from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.progress import ProgressState
 from kvstore.cluster.raft.ready import HardState, Role
 from kvstore.cluster.raft.status import PeerStatus, RaftStatus
-from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.proof.simulation.checkers.checker import RaftState, ReplicaChange
-from kvstore.replica.admission import Admission, AdmissionLimits
-from kvstore.replica.log.log_pipeline import LogPipeline
-from kvstore.replica.log.log_records import RecordKind, encode_hard_state
-from kvstore.storage.state.sessions import SessionTable
+from kvstore.server.commitlog.commit_log import LogPosition, LogRecord
+from kvstore.server.replica.admission import Admission, AdmissionLimits
+from kvstore.server.replica.log.log_pipeline import LogPipeline
+from kvstore.server.replica.log.log_records import RecordKind, encode_hard_state
+from kvstore.server.storage.state.sessions import SessionTable
 
 T = TypeVar("T")
 GROUP = GroupId(1)

@@ -12,8 +12,8 @@ from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.bounds import BoundedHosts, BoundedReplicas, BoundedSessions
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.scrub.scrubber import HASH_JOBS_MAX
-from kvstore.storage.state.sessions import WINDOW, SessionTable
+from kvstore.server.replica.scrub.scrubber import HASH_JOBS_MAX
+from kvstore.server.storage.state.sessions import WINDOW, SessionTable
 from tests.proof.simulation.checkers.observations import (
     GROUP,
     FakeCluster,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cluster.ids import Index, ReplicaId
-from kvstore.commitlog.commit_log import LogRecord
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import ReplicaChangeDetector
 from kvstore.proof.simulation.checkers.disks import (
@@ -13,7 +12,8 @@ from kvstore.proof.simulation.checkers.disks import (
     DiskLogTracker,
     PersistedBeforeApplied,
 )
-from kvstore.replica.log.log_records import RecordKind, encode_entries
+from kvstore.server.commitlog.commit_log import LogRecord
+from kvstore.server.replica.log.log_records import RecordKind, encode_entries
 from tests.proof.simulation.checkers.observations import GROUP, ONE, THREE, TWO, FakeNode, entry
 
 LOG = [entry(1, 1), entry(2, 2)]

@@ -13,10 +13,10 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kvstore.commitlog.commit_log import LogRecord
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.disks import DiskLogTracker, PersistedBeforeSent
-from kvstore.replica.log.log_records import RecordKind, encode_entries
+from kvstore.server.commitlog.commit_log import LogRecord
+from kvstore.server.replica.log.log_records import RecordKind, encode_entries
 from tests.proof.simulation.checkers.observations import GROUP, ONE, THREE, TWO, FakeNode, entry
 
 

@@ -24,7 +24,7 @@ from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import CallerCredentials, SimulatedServer
 from kvstore.proof.simulation.runtime.trace import RunTrace
 from kvstore.security.caller import Caller
-from kvstore.service.rpc.handlers import KV, service_methods
+from kvstore.server.service.rpc.handlers import KV, service_methods
 
 Handler = Callable[[kv_pb2.GetRequest, Any], Awaitable[kv_pb2.GetResponse]]
 GET = Method(kv_pb2.GetRequest, kv_pb2.GetResponse)

@@ -12,7 +12,7 @@ import pytest
 from kvstore.cluster.ids import ReplicaId
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.proof.simulation.runtime.peers import SimulatedLinks
-from kvstore.service.peer.peer_transport import PING_TIMEOUT_S
+from kvstore.server.service.peer.peer_transport import PING_TIMEOUT_S
 
 PEER = ReplicaId(2)
 

@@ -7,7 +7,7 @@ from kvstore.codec.command import OperationKind
 from kvstore.codec.record import HEADER, RECORD_FORMAT
 from kvstore.codec.watch.events import Events, encode_events
 from kvstore.proof.simulation.runtime.engine import SilentDamage, SimulatedEngine
-from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
+from kvstore.server.storage.engine.keys import Keyspace, keyspace_prefix
 
 GROUP = GroupId(1)
 KEY = keyspace_prefix(GROUP, 0, Keyspace.DATA) + b"key"

@@ -1,0 +1,1 @@
+"""The gateways for Redis and HTTP, which are layers on the client."""

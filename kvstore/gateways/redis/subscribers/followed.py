@@ -1,0 +1,152 @@
+"""Keeps a copy of the counts of other gateways, for PUBLISH.
+
+The copy lags by the delay of a watch. PUBLISH can rule that out with one read of the leases, and
+does so as long as it is called rarely enough for that to cost no throughput.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing, suppress
+from typing import Final
+
+from kvstore import KVStoreError, Unavailable
+from kvstore.gateways.redis.core.glob import compile_glob
+from kvstore.gateways.redis.notifications.channels import RESERVED
+from kvstore.gateways.redis.subscribers.stored import CHANNEL, PATTERN, StoredCounts, parse_count
+
+TOPICS_MAX: Final = 1_000_000
+"""The most channels and patterns of other gateways that PUBLISH counts."""
+CHECKS_PER_S: Final = 20
+"""So many PUBLISH commands a second make sure that the copy is current."""
+_CATCH_UP_S: Final = 0.5
+_REFUSED_S: Final = 5.0
+
+
+class FollowedCounts:
+    """The copy that all users of a gateway share. Its watch starts with the first PUBLISH."""
+
+    def __init__(self, gateway: bytes) -> None:
+        self.gateway = gateway
+        """How the names of this gateway's owners begin."""
+        self._owners: set[bytes] = set()
+        """The owners with a valid lease."""
+        self._counts: dict[bytes, dict[bytes, int]] = {}
+        """By topic and owner."""
+        self._matchers: dict[bytes, Callable[[bytes], object]] = {}
+        self._login: StoredCounts | None = None
+        """The login whose client runs the watch."""
+        self._task: asyncio.Task[None] | None = None
+        self._start: asyncio.Future[Unavailable | None] | None = None
+        self._refused_until_s = 0.0
+        self._revision = 0
+        """The revision of the newest lease in the copy. A change writes its lease last."""
+        self._has_advanced = asyncio.Event()
+        self._checks_left, self._checks_second = 0, -1
+
+    async def follow(self, login: StoredCounts) -> None:
+        """Brings the copy up to date, or loads it if `login` may. Raises Unavailable."""
+        if self._start is not None and self._start.done():
+            if self._login is not None and self._take_check():
+                await self._catch_up(self._login)
+            return
+        if self._start is None:
+            if not login.may_read or asyncio.get_running_loop().time() < self._refused_until_s:
+                return
+            self._login, self._start = login, asyncio.Future()
+            self._task = asyncio.create_task(self._run(login, self._start))
+        if problem := await asyncio.shield(self._start):
+            raise problem.with_traceback(None)
+
+    def count(self, channel: bytes) -> int:
+        """Returns how many subscriptions on other gateways match `channel`."""
+        if not self._owners:
+            return 0
+        topics = [CHANNEL + channel]
+        if not channel.startswith(RESERVED):
+            topics += [topic for topic, matches in self._matchers.items() if matches(channel)]
+        return sum(
+            count
+            for topic in topics
+            for owner, count in self._counts.get(topic, {}).items()
+            if owner in self._owners
+        )
+
+    async def release(self, login: StoredCounts) -> None:
+        """Stops the watch if it uses `login`. The next PUBLISH starts another."""
+        if self._task is not None and login is self._login:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def _take_check(self) -> bool:
+        if (second := int(asyncio.get_running_loop().time())) != self._checks_second:
+            self._checks_left, self._checks_second = CHECKS_PER_S, second
+        self._checks_left -= 1
+        return self._checks_left >= 0
+
+    async def _catch_up(self, login: StoredCounts) -> None:
+        """Waits briefly for the subscriptions that any gateway has confirmed so far."""
+        with suppress(TimeoutError, KVStoreError):
+            async with asyncio.timeout(_CATCH_UP_S):
+                leases = login.store.client.scan_records(prefix=login.leases_prefix)
+                newest = max([record.mod_revision async for _key, record in leases], default=0)
+                while self._revision < newest:
+                    self._has_advanced.clear()
+                    await self._has_advanced.wait()
+
+    async def _run(self, login: StoredCounts, start: asyncio.Future[Unavailable | None]) -> None:
+        client, outage = login.store.client, None
+        try:
+            if (watch := await login.store.optional_watches.start(prefix=login.prefix)) is None:
+                self._pause()  # without a history, nobody can subscribe
+                return
+            # The watch repeats some changes that the scan has seen, and so ends in the same state.
+            async with aclosing(watch):
+                async for key, record in client.scan_records(prefix=login.prefix):
+                    self._note(login, key, record.value, record.mod_revision)
+                start.set_result(None)
+                while changes := await watch.take():
+                    for change in changes:
+                        self._note(login, change.key, change.value, change.revision)
+        except Unavailable as problem:
+            outage = problem
+        except KVStoreError:
+            if not start.done():
+                self._pause()
+        finally:
+            self._owners, self._counts, self._matchers = set(), {}, {}
+            self._login, self._start, self._revision = None, None, 0
+            if not start.done():
+                start.set_result(outage)
+
+    def _pause(self) -> None:
+        self._refused_until_s = asyncio.get_running_loop().time() + _REFUSED_S
+
+    def _note(self, login: StoredCounts, key: bytes, value: bytes | None, revision: int) -> None:
+        if key.startswith(login.counts_prefix):
+            owner, topic = login.split(key)
+            if not owner.startswith(self.gateway):
+                self._note_count(owner, topic, parse_count(value))
+        elif key.startswith(login.leases_prefix):
+            owner = key.removeprefix(login.leases_prefix)
+            self._revision = max(self._revision, revision)
+            self._has_advanced.set()
+            self._owners.discard(owner)
+            if (value or b"").startswith(login.lease_start) and not owner.startswith(self.gateway):
+                self._owners.add(owner)
+
+    def _note_count(self, owner: bytes, topic: bytes, count: int) -> None:
+        if topic not in self._counts:
+            if not count or len(self._counts) >= TOPICS_MAX:
+                return
+            self._counts[topic] = {}
+            if topic.startswith(PATTERN):
+                self._matchers[topic] = compile_glob(topic.removeprefix(PATTERN))
+        counts = self._counts[topic]
+        counts[owner] = count
+        if not count:
+            del counts[owner]
+            if not counts:
+                del self._counts[topic]
+                self._matchers.pop(topic, None)

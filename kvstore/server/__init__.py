@@ -1,0 +1,1 @@
+"""A node: its process, its port, its replicas and their storage."""
