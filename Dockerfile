@@ -38,6 +38,9 @@ RUN case "$KVSTORE_FORM" in \
 # This image includes tzdata, which TZ needs.
 FROM python:3.11-slim
 
+# The base image has no bytecode, and our user cannot write any: each start would compile it anew.
+RUN python -m compileall -q -x site-packages /usr/local/lib
+
 # A container that runs under another user id, as on OpenShift, belongs to group 0.
 RUN groupadd --gid 10001 kvstore \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/kvstore --no-create-home kvstore \

@@ -11,15 +11,13 @@ node does not load the client, and a program that only catches errors does not l
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any, Final
 
 # In a checkout without symbolic links, kvstore/cluster is a text file: find cluster/ at the top.
 if os.path.isfile(os.path.join(__path__[0], "cluster")):
     __path__.append(os.path.dirname(__path__[0]))
 
-TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
-    from typing import Any, Final
-
     from kvstore.client.admin.callers import Caller
     from kvstore.client.admin.hot_keys import HotKey, HotSpot
     from kvstore.client.admin.leaders import LeaderPlacement

@@ -18,7 +18,6 @@ import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from kvstore.cli.fast import short_call
 from kvstore.cli.main import main
 from kvstore.local import LocalCluster, plan
 from kvstore.server.service.auth.caller_context import CALLER_CONTEXT
@@ -216,13 +215,6 @@ def at_cluster(command: Command, cluster: LocalCluster, monkeypatch: pytest.Monk
     monkeypatch.setenv("KVSTORE_ENDPOINTS", cluster.endpoints)
     monkeypatch.setenv("KVSTORE_TIMEOUT", "20")
     return command
-
-
-@pytest.fixture
-def patient_short_commands(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Short commands wait for a slow node, instead of leaving the call to the full client."""
-    monkeypatch.setattr(short_call, "TIMEOUT_S", 30.0)
-    monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", 30.0)
 
 
 def wait_for_status(command: Command, holds: Callable[[Any], bool]) -> Any:

@@ -177,13 +177,13 @@ def probed(cluster: LocalCluster) -> Iterator[list[float]]:
             if done.wait(0.5):
                 return
         has_responded = False
-        with HealthProbe() as health:
-            while not done.wait(_PROBE_EVERY_S):
-                began_s = time.monotonic()
-                is_serving = health.check(addresses[position], _TIMEOUT_S)
-                if has_responded:
-                    durations_s.append(time.monotonic() - began_s)
-                has_responded = has_responded or is_serving is not None
+        health = HealthProbe()
+        while not done.wait(_PROBE_EVERY_S):
+            began_s = time.monotonic()
+            is_serving = health.check(addresses[position], _TIMEOUT_S)
+            if has_responded:
+                durations_s.append(time.monotonic() - began_s)
+            has_responded = has_responded or is_serving is not None
 
     positions = range(len(cluster.node_ids) + 1)
     threads = [threading.Thread(target=probe, args=(each,)) for each in positions]

@@ -5,10 +5,20 @@ from __future__ import annotations
 import os
 from collections.abc import Collection
 from pathlib import Path
+from typing import Final
 
-from kvstore.cli.fast.short_settings import CONFIG_FILE_VARIABLE, default_config_path
 from kvstore.errors import ConfigurationError
 from kvstore.system.machine import expand_home
+
+CONFIG_FILE_VARIABLE: Final = "KVSTORE_CLIENT_CONFIG"
+"""The variable that names the user's config file."""
+
+
+def default_config_path() -> Path:
+    """Returns the default path (XDG) of the user's config file, which need not exist."""
+    base = os.environ.get("XDG_CONFIG_HOME", "")
+    folder = base if base.startswith("/") else os.path.expanduser("~/.config")
+    return Path(folder, "kvstore", "client.toml")
 
 
 def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
@@ -19,7 +29,7 @@ def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
     or has an option that is not in `names`.
     """
     explicit_path = os.environ.get(CONFIG_FILE_VARIABLE)
-    path = expand_home(Path(explicit_path)) if explicit_path else Path(default_config_path())
+    path = expand_home(Path(explicit_path)) if explicit_path else default_config_path()
     if not explicit_path and not path.is_file():
         return path, {}
     from kvstore.server.node.settings.settings_file import read_settings  # noqa: PLC0415 - few have the file

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from enum import IntEnum, unique
+from typing import Final
 
 from kvstore.codec.text import instead_of_pattern
 from kvstore.console.printing import (
@@ -30,10 +31,6 @@ from kvstore.errors import (
     ResourceExhausted,
     Unauthenticated,
 )
-
-TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
-if TYPE_CHECKING:
-    from typing import Final
 
 _MESSAGE_MAX: Final = 2000
 

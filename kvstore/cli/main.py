@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
 
 try:
     from kvstore.cli.exits import run_reporting_errors
-    from kvstore.cli.fast.run import run_fast_path
-    from kvstore.cli.fast.short_call import NeedsFullClient
     from kvstore.console.printing import prepare_streams
 except KeyboardInterrupt:  # Ctrl-C during imports exits as in `run_reporting_errors`
     exec("")  # noqa: S102 - see there
     sys.exit(130)
+
+_YOUNG_OBJECTS_MAX = 100_000
+"""More than a command's imports create. Those objects stay alive, so a collection is futile.
+
+`releasing_memory` collects sooner if a command's garbage takes much memory.
+"""
 
 
 def run_process() -> None:
@@ -23,20 +28,18 @@ def run_process() -> None:
     `runpy` may need to continue afterwards.
     """
     code = main()
-    if "kvstore.cli.run" not in sys.modules:
-        # The fast path has flushed its output, and has no threads or open files. Shutting down
-        # the interpreter and OpenSSL would take a seventh of its time.
-        os._exit(code)
+    gc.freeze()  # or the exit would search all modules for garbage, several times
     sys.exit(code)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command line and returns its exit code (kvstore/cli/exits.py).
 
-    If `arguments` is None, uses `sys.argv` and also sets up the standard streams. Never
-    raises.
+    If `arguments` is None, uses `sys.argv` and also sets up the standard streams and the garbage
+    collector. Never raises.
     """
     if arguments is None:
+        gc.set_threshold(_YOUNG_OBJECTS_MAX)
         prepare_streams()
     argv = list(sys.argv[1:] if arguments is None else arguments)
     # Otherwise gRPC's core prints warnings next to our one-line error.
@@ -51,12 +54,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(argv: Sequence[str]) -> int:
-    """Runs a command line and returns its exit code. Simple commands such as `get` first try the
-    fast path, which avoids importing the client."""
-    try:
-        return run_fast_path(argv)
-    except NeedsFullClient as problem:
-        sent_write = problem.sent_write
-    from kvstore.cli.run import run  # noqa: PLC0415 - slow to import
+    from kvstore.cli.run import run  # noqa: PLC0415 - after the collector is set up
 
-    return run(argv, sent_write=sent_write)
+    return run(argv)

@@ -9,9 +9,8 @@ from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.client.txn.resolve import holder_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash, range_of_partition
-from kvstore.codec.routing import key_hash
+from kvstore.codec.routing import key_hash, routing_key
 from kvstore.codec.steps import Holder
-from kvstore.codec.tags import routing_key
 from kvstore.codec.text import to_json
 from kvstore.errors import KVStoreError
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from kvstore.codec.tags import routing_key
+from kvstore.codec.routing import routing_key
 
 OWNER_RANDOM_BYTES: Final = 8
 UNNAMED_MARK: Final = b"\xfflck\0id:"

@@ -5,10 +5,7 @@ In JSON, valid UTF-8 becomes a string, and any other bytes become {"base64": "â€
 
 from __future__ import annotations
 
-TYPE_CHECKING = False  # avoids importing typing, which slows the startup of short commands
-if TYPE_CHECKING:
-    from typing import Final
-
+from typing import Final
 
 JsonText = str | dict[str, str]
 LAYOUT_CONTROLS: Final = (

@@ -40,32 +40,30 @@ def wait_serving(
     """Waits until these nodes serve. Raises Unavailable on timeout, or if one is down."""
     deadline_s = time.monotonic() + timeout_s
     nodes = [state.nodes[node_id] for node_id in node_ids]
-    with HealthProbe(optional_tls_of(state)) as probe:
-        while waiting := [node for node in nodes if not probe.is_serving(node.address)]:
-            for node in nodes:
-                _require_running(folder, node)
-            names = ", ".join(node.node_id for node in waiting)
-            if time.monotonic() > deadline_s:
-                idle = ", ".join(
-                    node.node_id for node in state.nodes.values() if not _is_running(node)
-                )
-                meanwhile = f" while {idle} did not run" if idle else ""
-                raise Unavailable(
-                    f"{names} did not serve within {timeout_s:.0f} s{meanwhile}; see the logs in"
-                    f" {folder}"
-                )
-            if progress is not None:
-                progress(f"waiting until {names} serve{'' if ',' in names else 's'}")
-            time.sleep(_POLL_S)
+    probe = HealthProbe(optional_tls_of(state))
+    while waiting := [node for node in nodes if not probe.is_serving(node.address)]:
+        for node in nodes:
+            _require_running(folder, node)
+        names = ", ".join(node.node_id for node in waiting)
+        if time.monotonic() > deadline_s:
+            idle = ", ".join(node.node_id for node in state.nodes.values() if not _is_running(node))
+            meanwhile = f" while {idle} did not run" if idle else ""
+            raise Unavailable(
+                f"{names} did not serve within {timeout_s:.0f} s{meanwhile}; see the logs in"
+                f" {folder}"
+            )
+        if progress is not None:
+            progress(f"waiting until {names} serve{'' if ',' in names else 's'}")
+        time.sleep(_POLL_S)
 
 
 def wait_responding(folder: Path, state: LocalClusterState, node: LocalNode) -> None:
     """Waits until `node` responds, even if it does not serve. Raises Unavailable if it exits."""
     deadline_s = time.monotonic() + _FIRST_RESPONSE_TIMEOUT_S
-    with HealthProbe(optional_tls_of(state)) as probe:
-        while probe.check(node.address) is None and time.monotonic() < deadline_s:
-            _require_running(folder, node)
-            time.sleep(_POLL_S)
+    probe = HealthProbe(optional_tls_of(state))
+    while probe.check(node.address) is None and time.monotonic() < deadline_s:
+        _require_running(folder, node)
+        time.sleep(_POLL_S)
 
 
 def lacks_majority(state: LocalClusterState, isolated: Collection[str]) -> bool:

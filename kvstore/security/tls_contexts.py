@@ -3,8 +3,6 @@
 A certificate names its owner with a URI: `kvstore://node/NAME` or `kvstore://user/NAME`. Clients
 accept any node certificate of their CA at any address, because nodes move, and may be reached
 through tunnels and published ports. A user's certificate is never accepted as a node's.
-
-The CLI's fast path loads this module, so it imports little.
 """
 
 from __future__ import annotations
@@ -13,13 +11,10 @@ import os
 import socket
 import ssl
 from contextlib import suppress
+from typing import Any, Final, NoReturn
 
 from kvstore.errors import ConfigurationError
 from kvstore.security.tls_errors import NOT_A_NODE_CERTIFICATE
-
-TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
-if TYPE_CHECKING:
-    from typing import Any, Final, NoReturn
 
 NODE_URI_PREFIX: Final = "kvstore://node/"
 USER_URI_PREFIX: Final = "kvstore://user/"

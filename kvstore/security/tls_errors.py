@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import ssl
+from typing import Final
 
 from kvstore.cluster.errors import ENCRYPTED_ONLY
-
-TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
-if TYPE_CHECKING:
-    from typing import Final
 
 NO_TLS: Final = (
     "the node does not speak TLS: start it with --tls-cert, --tls-key and --tls-ca, or connect"

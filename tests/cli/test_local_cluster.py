@@ -11,16 +11,17 @@ import time
 
 import pytest
 
-from kvstore.cli import local_cluster, options
-from kvstore.cli.admin import cluster as cluster_commands
-from kvstore.cli.fast import short_call, short_settings
+from kvstore.cli import options
+from kvstore.cli.admin import health
 from kvstore.cli.process import local as local_commands
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.local import LocalCluster
+from kvstore.local import LocalCluster, substitutes
+from kvstore.local.health import HealthProbe
+from kvstore.security.tls import Tls
 from kvstore.system import machine
 from tests.support.slow_refusals.sitecustomize import delay_refusals
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("patient_short_commands")]
+pytestmark = pytest.mark.process
 
 CLOSED = "127.0.0.1:1"
 
@@ -28,11 +29,11 @@ CLOSED = "127.0.0.1:1"
 @pytest.fixture
 def default_ports(monkeypatch):
     def use(n1, n2, n3):
-        for module in (short_settings, options, cluster_commands, local_commands):
+        for module in (options, health, local_commands):
             monkeypatch.setattr(module, "DEFAULT_ENDPOINTS", n1)
-        monkeypatch.setattr(local_cluster, "_OTHER_NODES", {"n2": n2, "n3": n3})
+        monkeypatch.setattr(substitutes, "_OTHER_NODES", {"n2": n2, "n3": n3})
 
-    monkeypatch.setattr(local_cluster, "_CALL_S_MAX", 60)
+    monkeypatch.setattr(substitutes, "_CALL_S_MAX", 60)
     return use
 
 
@@ -48,7 +49,7 @@ def test_commands_use_n2_and_n3_while_n1_is_down(
         n1, n2, n3 = cluster.addresses.values()
         default_ports(n1, n2, n3)
         assert command("put", "a", "1").err == ""
-        assert not local_cluster._seems_down(n1, {}, 60)  # even if n1 refuses plaintext
+        assert not substitutes._is_silent(n1, None, 60)  # even if n1 refuses plaintext
         cluster.kill("n1")
 
         notice = f"kvstore: n1 at {n1} is down; using n2 at {n2} and n3 at {n3}\n"
@@ -89,8 +90,7 @@ def silent():
 
 
 def test_reads_use_n2_and_n3_while_n1_is_paused(command, default_ports, monkeypatch):
-    monkeypatch.setattr(local_cluster, "_CALL_S_MAX", 6.0)
-    monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", 0.25)
+    monkeypatch.setattr(substitutes, "_CALL_S_MAX", 6.0)
     with LocalCluster(partitions=1) as cluster:
         default_ports(*cluster.addresses.values())
         cluster.pause("n1")
@@ -104,18 +104,20 @@ def test_writes_wait_for_a_silent_n1_which_may_be_another_cluster(
     command, default_ports, monkeypatch, silent, standard_input, words
 ):
     default_ports(silent, CLOSED, CLOSED)
-    monkeypatch.setattr(options, "substitutes_for", lambda *_: {"n2": CLOSED})
+    monkeypatch.setattr(substitutes, "substitutes_for", lambda *_: {"n2": CLOSED})
     standard_input(b"get a\nput a 1\n")
     message = command(*words, "--timeout", "0.2").err
     assert f"--endpoints {CLOSED}" in message
     assert "using n2" not in message
 
 
-def test_the_token_of_a_silent_n1_goes_to_no_other_node(monkeypatch, silent):
-    monkeypatch.setattr(short_settings, "_encryption", lambda _: None)
-    monkeypatch.setattr(local_cluster, "identify", lambda *_: pytest.fail("the token was sent"))
-    credentials = {"tls-ca": "ca.pem", "token": f"kvstore_{'0' * 16}_{'a' * 43}"}
-    assert local_cluster.substitutes_for(silent, credentials, 1) == {}
+@pytest.mark.parametrize(("is_silent", "tls"), [(True, Tls("ca.pem")), (False, None)])
+def test_a_token_goes_to_no_other_node_if_n1_is_only_silent_or_without_tls(
+    monkeypatch, silent, is_silent, tls
+):
+    monkeypatch.setattr(substitutes, "_ask_other_nodes", lambda *_: pytest.fail("it was sent"))
+    token = f"kvstore_{'0' * 16}_{'a' * 43}"
+    assert substitutes.substitutes_for(silent if is_silent else CLOSED, tls, token, 1) == {}
 
 
 def test_the_timeout_limits_the_search(default_ports, silent):
@@ -131,20 +133,19 @@ def test_nodes_that_hear_from_their_n1_do_not_replace_a_silent_one(
     """Inside its container, the n1 of every Compose cluster has the port 7001."""
     n1, n2, n3 = cluster.addresses.values()
     default_ports(n1, n2, n3)
-    monkeypatch.setattr(local_cluster, "_seems_down", lambda *_: True)
-    monkeypatch.setattr(local_cluster, "_SILENT_S_MIN", 3600)
-    assert local_cluster.substitutes_for(n1, {}, 1) == {}
-    monkeypatch.setattr(local_cluster, "_SILENT_S_MIN", 0)
-    assert local_cluster.substitutes_for(n1, {}, 60) == {"n2": n2, "n3": n3}
+    monkeypatch.setattr(substitutes, "_is_silent", lambda *_: True)
+    monkeypatch.setattr(substitutes, "_SILENT_S_MIN", 3600)
+    assert substitutes.substitutes_for(n1, None, None, 1) == {}
+    monkeypatch.setattr(substitutes, "_SILENT_S_MIN", 0)
+    assert substitutes.substitutes_for(n1, None, None, 60) == {"n2": n2, "n3": n3}
 
 
-def test_a_node_without_links_has_missed_n1_only_since_its_start(monkeypatch, silent):
+def test_a_node_without_links_has_missed_n1_only_since_its_start(monkeypatch):
     status = admin_pb2.StatusResponse(node_id="n2", cluster_id=b"c", uptime_s=0.25)
     nodes = admin_pb2.GetMapResponse(map={"nodes": [{"node_id": "n1", "address": "n1:7001"}]})
-    responses = iter((status, nodes))
-    monkeypatch.setattr(short_call, "_call", lambda *_: next(responses).SerializeToString())
-    seeds = short_settings.seed_nodes_of({"endpoints": silent})
-    assert short_call.identify(seeds, 60)[3] == {"n1": 0.25}
+    responses = iter((status, nodes) * 2)
+    monkeypatch.setattr(HealthProbe, "call", lambda *_, **__: next(responses).SerializeToString())
+    assert substitutes._ask_other_nodes("127.0.0.1:7001", None, None, 60) == {"n2": 0.25}
 
 
 def test_a_cluster_whose_n1_has_another_port_gets_no_write(command, cluster, default_ports):
@@ -160,5 +161,5 @@ def test_after_a_fallback_no_client_asks_the_port_of_n1(monkeypatch):
     monkeypatch.setattr(options, "DEFAULT_ENDPOINTS", CLOSED)
     first = options.Options()
     for others in ({"n2": "127.0.0.1:2"}, {}):
-        monkeypatch.setattr(options, "substitutes_for", lambda *_, found=others: found)
+        monkeypatch.setattr(substitutes, "substitutes_for", lambda *_, found=others: found)
         assert options.Options(timeout_s=9).with_defaults(first).find_endpoints() == "127.0.0.1:2"

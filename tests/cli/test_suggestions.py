@@ -13,8 +13,6 @@ import pytest
 
 import kvstore
 from kvstore.cli.commands import COMMANDS, find_command, is_group, parser_of
-from kvstore.cli.fast.run import run_fast_path
-from kvstore.cli.fast.short_call import NeedsFullClient
 from kvstore.cli.options import given_options
 from kvstore.cli.suggestions import for_this_cluster
 from kvstore.codec.text import path_argument, prefix_option
@@ -197,8 +195,6 @@ def test_a_command_in_an_error_about_two_clusters_goes_to_the_right_one(
 @pytest.mark.parametrize("name", ["get", "ttl", "delete"])
 def test_the_scan_for_a_pattern_goes_to_the_same_cluster(command, background, name):
     words = name, "user/*", "--endpoints", ",".join(background.cluster.endpoints)
-    with pytest.raises(NeedsFullClient):
-        run_fast_path(words)
     suggested = pasted(re.search("(kvstore scan .*) lists keys", command(*words).err)[1])
     assert (suggested.prefix, given_options(suggested).endpoints) == (b"user/", words[-1])
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from kvstore import KVStoreError, Outcome, SessionExpired, Unavailable
+from kvstore import KVStoreError, Outcome, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation import cluster
@@ -135,18 +135,6 @@ def test_a_write_that_waited_in_vain_for_an_index_was_not_applied(stage: Stage) 
     for node in others:
         node.resume()
     assert writer.run(writer.kv.increment("count")) == 1
-
-
-def test_the_retry_of_a_short_command_keeps_the_index_of_its_first_attempt(stage: Stage) -> None:
-    def attempt() -> int:
-        command = stage.program()
-        command.kv._core.sent_write = b"c" * 16, 0
-        return command.run(command.kv.increment("count"))
-
-    assert [attempt(), attempt()] == [1, 1]
-    evict(stage)
-    with pytest.raises(SessionExpired):
-        attempt()
 
 
 def run_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> Counter[str]:

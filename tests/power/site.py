@@ -159,8 +159,8 @@ class Site:
 
     def _is_serving(self, node: Machine) -> bool:
         node.check()
-        with HealthProbe(None) as probe:
-            return probe.is_serving(node.address)
+        probe = HealthProbe(None)
+        return probe.is_serving(node.address)
 
     def _compact_logs(self) -> None:
         """Writes until all current segments are released, so that a newcomer needs snapshots."""

@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,9 +20,8 @@ import grpc
 import pytest
 
 from kvstore import AsyncClient, Client, Tls
-from kvstore.cli.fast import short_call
-from kvstore.cli.fast.short_settings import seed_nodes_of
 from kvstore.generated.kvstore.v1 import kv_pb2, kv_pb2_grpc
+from kvstore.local.health import HealthProbe
 from kvstore.local.plan import free_ports
 from kvstore.security import certificates
 from tests.conftest import Command, is_healthy, wait_for_status
@@ -101,8 +100,6 @@ class Route:
 
     endpoints: list[str]
     ca: Path | None
-    has_leaders: bool = False
-    """Whether the addresses in the cluster map are reachable, which short commands need."""
 
     @property
     def tls(self) -> Tls | None:
@@ -143,7 +140,7 @@ def way(request: pytest.FixtureRequest, nodes: Nodes, tmp_path: Path) -> Iterato
     names = tmp_path / "names.log"
     with nginx(tmp_path, **nodes.blocks(proxy, names)):
         port = nodes.advertised["n1"] if is_per_node else nodes.front
-        yield Route([f"localhost:{port}"], nodes.ca, is_per_node)
+        yield Route([f"localhost:{port}"], nodes.ca)
         while not names.read_text():  # nginx logs a TCP connection when it has ended
             time.sleep(0.01)
     host, sni = "-" if proxy == "passthrough" else "localhost", "localhost" if nodes.ca else "-"
@@ -175,7 +172,6 @@ def test_cli_commands_work_over_each_route(
     monkeypatch.setenv("KVSTORE_TIMEOUT", str(TIMEOUT_S))
     for name, value in way.options.items():
         monkeypatch.setenv(f"KVSTORE_{name.upper().replace('-', '_')}", value)
-    # In its own process, a command tries the fast path first.
     subprocess.run([sys.executable, "-m", "kvstore", "put", "short", tmp_path], check=True)
     assert command("get", "short").out.decode().strip() == str(tmp_path)
     wait_for_status(command, is_healthy)
@@ -184,19 +180,9 @@ def test_cli_commands_work_over_each_route(
     assert command("restore", "--check", backup).code == 0
 
 
-def test_short_calls_work_without_the_full_client(
-    way: Route, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(short_call, "TIMEOUT_S", TIMEOUT_S)
-    monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", TIMEOUT_S)
-    seeds = seed_nodes_of(way.options)
-    key = KEYS[0].encode()
-    while not short_call.is_serving(seeds):
+def test_a_health_check_works_over_each_route(way: Route) -> None:
+    while not HealthProbe(way.tls).is_serving(way.endpoints[0], TIMEOUT_S):
         time.sleep(0.1)
-    while way.has_leaders:
-        with suppress(short_call.NeedsFullClient):  # until the preferred leader leads
-            assert short_call.get(seeds, [key])[key][0] == key
-            break
 
 
 def test_grpcio_works_over_each_route(way: Route) -> None:

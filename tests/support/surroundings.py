@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.fast.short_settings import default_config_path
+from kvstore.cli.client_file import default_config_path
 
 _VARIABLES = (
     *("ENDPOINTS", "TIMEOUT", "OUTPUT", "CLIENT_CONFIG", "BACKUP"),
@@ -28,7 +28,7 @@ def hide_client_settings() -> None:
     the user's cluster. Other programs, such as pip, still find their settings."""
     for name in _VARIABLES:
         os.environ.pop(f"KVSTORE_{name}", None)
-    ours = Path(default_config_path()).parent
+    ours = default_config_path().parent
     if ours.exists():
         folder = Path(tempfile.mkdtemp(prefix="kvstore-config-"))
         atexit.register(shutil.rmtree, folder, ignore_errors=True)
@@ -55,7 +55,7 @@ def settings_of_another_cluster(folder: Path) -> Iterator[dict[str, str]]:
             "token_file": certs / "token",
         }
         patch.setenv("XDG_CONFIG_HOME", str(folder / "other-config"))
-        file = Path(default_config_path())
+        file = default_config_path()
         file.parent.mkdir(parents=True)
         file.write_text("".join(f'{name} = "{value}"\n' for name, value in settings.items()))
         variables = {f"KVSTORE_{name.upper()}": str(value) for name, value in settings.items()}

@@ -8,7 +8,7 @@ from typing import Any
 
 from kvstore.cli.options import Options, Output, as_record, write_rows
 from kvstore.cli.parser import Parser, argument_bytes, duration
-from kvstore.codec.tags import routing_key
+from kvstore.codec.routing import routing_key
 from kvstore.codec.text import to_cell, to_json
 from kvstore.console.printing import write_json, write_line, write_table
 

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.cli.backups.backup import parse_location
 from kvstore.cli.ignored_options import CONNECTION_OPTIONS, report_ignored
-from kvstore.cli.local_cluster import is_refused_locally
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress, status_updates
 from kvstore.codec.record import Record
@@ -29,6 +28,7 @@ from kvstore.datatools.history.present import wait_for_present
 from kvstore.datatools.history.selection import Selection
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.local.state import archive_of, default_folder, leads_to
+from kvstore.local.substitutes import is_refused_locally
 from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
 

@@ -17,8 +17,7 @@ from kvstore.cluster.ids import NodeId, PartitionId
 from kvstore.cluster.partition.hot_partitions import count_shared, hot_partitions
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.placement import spread_leaders
-from kvstore.codec.routing import partition_for
-from kvstore.codec.tags import routing_key
+from kvstore.codec.routing import partition_for, routing_key
 from kvstore.codec.text import to_cell
 from kvstore.errors import InvalidArgument, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb

@@ -39,7 +39,7 @@ from kvstore.client.lock_records import QUEUE_INFIX, QUEUE_MARKER
 from kvstore.client.watch.change import Change
 from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.codec.record import Record
-from kvstore.codec.tags import routing_key
+from kvstore.codec.routing import routing_key
 from kvstore.errors import ConditionFailed, OutcomeUnknown
 from kvstore.operations import Compare, Delete, Get, Operation, Put
 

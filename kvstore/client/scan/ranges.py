@@ -6,9 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.routing import partition_for
+from kvstore.codec.routing import partition_for, routing_key
 from kvstore.codec.scan import prefix_end
-from kvstore.codec.tags import routing_key
 from kvstore.codec.tokens import Cursor, decode_cursor
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import UNSET, checked_flag, checked_limit, optional_bytes

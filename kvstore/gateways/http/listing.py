@@ -8,8 +8,7 @@ from typing import Any
 from starlette.responses import Response
 
 from kvstore import AsyncScan, InvalidArgument, Record
-from kvstore.codec.routing import partition_for
-from kvstore.codec.tags import routing_key
+from kvstore.codec.routing import partition_for, routing_key
 from kvstore.codec.text import to_json
 from kvstore.gateways.http.exchange import Exchange
 from kvstore.gateways.http.limits import PAGE_BYTES_MAX, PAGE_KEYS_DEFAULT, PAGE_KEYS_MAX

@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from enum import IntEnum, unique
 from struct import Struct
-
-TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
-if TYPE_CHECKING:
-    from typing import Final
+from typing import Final
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEADER_BYTES: Final = 9

@@ -17,7 +17,7 @@ from kvstore.client.lock.lock import Lock
 from kvstore.client.lock.lock_events import HandoverWatch
 from kvstore.client.lock.lock_queue import HandoverNotice, LockQueue
 from kvstore.client.lock.lock_wait import EntrySlots
-from kvstore.codec.tags import routing_key
+from kvstore.codec.routing import routing_key
 from kvstore.errors import Fenced, LockTimeout
 from tests.client.fake_cluster import FakeCluster
 from tests.support.waiting import until

@@ -16,7 +16,8 @@ from kvstore.cluster.lineage import (
     with_recovery,
 )
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.recovery import Survivor, describe_split, plan_recovery, proves_removal
+from kvstore.cluster.recovery import Survivor, plan_recovery, proves_removal
+from kvstore.cluster.splits import describe_split
 from kvstore.codec.meta import decode_map, encode_map
 from tests.cluster.partition.maps import levelled, map_of
 

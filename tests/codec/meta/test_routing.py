@@ -7,8 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from xxhash import xxh3_64_intdigest
 
-from kvstore.codec.routing import hash64, key_hash
-from kvstore.codec.tags import routing_key
+from kvstore.codec.routing import hash64, key_hash, routing_key
 
 # A small alphabet, so that braces occur in every arrangement.
 keys = st.lists(st.sampled_from([b"{", b"}", b"a", b"\x00", b"\xff"]), max_size=12).map(b"".join)

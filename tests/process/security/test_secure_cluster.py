@@ -16,7 +16,6 @@ from typing import Self
 import pytest
 
 from kvstore import Client, LocalCluster, Unavailable
-from kvstore.cli import run as cli_words
 from kvstore.client.admin.node_metrics import METRICS
 from kvstore.client.transport.channel import DirectChannel, call_once
 from kvstore.errors import ConfigurationError
@@ -128,7 +127,6 @@ def test_a_node_joins_and_leaves_a_secure_cluster(secure: LocalCluster) -> None:
         assert client.get("before") == b"x"
 
 
-@pytest.mark.usefixtures("patient_short_commands")
 def test_commands_read_tls_files_from_options_and_environment_variables(
     secure: LocalCluster, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -139,10 +137,8 @@ def test_commands_read_tls_files_from_options_and_environment_variables(
     assert "takes encrypted connections only" in command("put", "a", "b", "--timeout", "1").err
     assert "present a token or a certificate" in command(*options[:2], "get", "a").err
     set_variables(monkeypatch, secure)
-    with monkeypatch.context() as patch:
-        patch.setattr(cli_words, "run", None)  # these do not load the client
-        assert command("get", "a").out == b"b"
-        assert command("health").code == 0
+    assert command("get", "a").out == b"b"
+    assert command("health").code == 0
     assert command("backup", str(tmp_path / "all.backup")).code == 0
     assert json.loads(command("status", "--output", "json").out)["healthy"]
     found = command("bench", "put", "--seconds", "0.2", "--warm-up", "0", "--processes", "2")
@@ -212,7 +208,6 @@ def test_private_keys_are_not_in_logs_or_command_lines(secure: LocalCluster) -> 
     assert not any(key in shown for key in keys)
 
 
-@pytest.mark.usefixtures("patient_short_commands")
 def test_tokens_authenticate_commands_and_are_not_in_logs_or_command_lines(
     secure: LocalCluster, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -230,11 +225,9 @@ def test_tokens_authenticate_commands_and_are_not_in_logs_or_command_lines(
     token = command("user", "token", "bob", *admin).out.decode().strip()
     file = tmp_path / "bob.token"
     file.write_text(token)
-    with monkeypatch.context() as patch:
-        patch.setattr(cli_words, "run", None)  # these do not load the client
-        assert command("put", "app/1", "x", "--token-file", str(file)).code == 0
-        monkeypatch.setenv("KVSTORE_TOKEN", token)
-        assert command("get", "app/1").out == b"x"
+    assert command("put", "app/1", "x", "--token-file", str(file)).code == 0
+    monkeypatch.setenv("KVSTORE_TOKEN", token)
+    assert command("get", "app/1").out == b"x"
     assert command("put", "web/1", "x").code == 5
     refused = command("get", "web/1")
     assert refused.code == 5

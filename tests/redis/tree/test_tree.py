@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvstore.codec.tags import routing_key
+from kvstore.codec.routing import routing_key
 from kvstore.gateways.redis.tree import budget, layout, node, pages, tree
 from kvstore.gateways.redis.tree.errors import BudgetExceeded, StalePage, UnreadableCollection
 from kvstore.gateways.redis.tree.layout import RootLocation

@@ -17,7 +17,8 @@ from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId, group_of
 from kvstore.cluster.levels import BASE_LEVEL
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.recovery import CALLERS_WAIT_S, describe_split
+from kvstore.cluster.recovery import CALLERS_WAIT_S
+from kvstore.cluster.splits import describe_split
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb

@@ -19,7 +19,8 @@ import structlog
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.lineage import continues
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap
-from kvstore.cluster.recovery import describe_split, proves_removal
+from kvstore.cluster.recovery import proves_removal
+from kvstore.cluster.splits import describe_split
 from kvstore.cluster.starting import Answer, Decision, Disk, Holder, Step, decide_start
 from kvstore.codec.byteslist import CodecError
 from kvstore.errors import ConfigurationError, CorruptionError

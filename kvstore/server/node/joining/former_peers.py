@@ -24,7 +24,7 @@ from kvstore.client.transport.channel import GET_MAP, call_once
 from kvstore.cluster.errors import STARTING
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap
-from kvstore.cluster.recovery import describe_rival, describe_split
+from kvstore.cluster.splits import describe_rival, describe_split
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_from_wire

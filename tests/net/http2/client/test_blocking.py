@@ -9,11 +9,10 @@ from contextlib import closing
 
 import pytest
 
-from kvstore.cli.fast.short_wire import encode_headers
 from kvstore.net.http2 import frames
 from kvstore.net.http2.blocking import BlockingConnection
 from kvstore.net.http2.frames import ErrorCode, Setting
-from kvstore.net.http2.headers import decode
+from kvstore.net.http2.headers import decode, request_block
 from kvstore.net.http2.names import authority, server_name
 from tests.net.http2.support import response_frames
 
@@ -84,6 +83,6 @@ def test_a_host_has_the_right_sni_name_and_authority_header(
 
 
 @pytest.mark.parametrize("length", [126, 127, 128, 259])
-def test_encode_headers_supports_an_authority_of_any_length(length: int) -> None:
-    headers = decode(encode_headers("/a.B/C", "https", "h" * length))
+def test_a_request_supports_an_authority_of_any_length(length: int) -> None:
+    headers = decode(request_block("/a.B/C", "h" * length, None, scheme="https"))
     assert (headers[":scheme"], headers[":authority"]) == ("https", "h" * length)

@@ -1,4 +1,4 @@
-"""Short commands start and exit fast: they import few modules, and skip interpreter cleanup."""
+"""Imports take most of a command's time, so a command loads only what it needs."""
 
 from __future__ import annotations
 
@@ -9,10 +9,9 @@ import sys
 import pytest
 
 from kvstore.local import LocalCluster
-from tests.test_compiled_classes import compiled_modules, name_of
 
 PROGRAM = "from kvstore.cli.main import run_process; run_process()"
-SLOW = {"typing", "asyncio", "argparse", "dataclasses", "pathlib", "encodings.idna", "google"}
+SLOW = {"rich", "pydantic", "structlog", "grpc", "cryptography", "kvstore.server"}
 
 
 def python(*arguments: str, endpoints: str = "127.0.0.1:1") -> subprocess.CompletedProcess[bytes]:
@@ -23,26 +22,27 @@ def python(*arguments: str, endpoints: str = "127.0.0.1:1") -> subprocess.Comple
     )
 
 
-@pytest.mark.process
-def test_a_short_command_loads_no_slow_or_compiled_module(cluster: LocalCluster) -> None:
-    code = (
-        "import sys; before = set(sys.modules);"
-        "from kvstore.cli.main import main; import kvstore.security.tls_contexts;"
-        "main(['put', 'short-start', '1', '--ttl', '5m']);"
-        "print(*sys.modules.keys() - before, file=sys.stderr)"
-    )
-    # A slow node makes the command fall back to the full client.
-    for _ in range(10):
-        loaded = set(python("-c", code, endpoints=cluster.endpoints).stderr.decode().split())
-        if "kvstore.cli.run" not in loaded:
-            break
-    assert "kvstore.cli.fast.short_call" in loaded
-    assert not loaded & SLOW
-    assert not loaded & set(map(name_of, compiled_modules()))
+def modules_of(cluster, *words):
+    code = "import sys, kvstore.cli.main as m; assert not m.main(); print('\\n', *sys.modules)"
+    done = python("-c", code, *words, "--timeout=60", endpoints=cluster.endpoints)
+    assert done.returncode == 0, done.stderr
+    return set(done.stdout.decode().splitlines()[-1].split())
 
 
 @pytest.mark.process
-def test_a_short_command_flushes_its_output_before_it_exits(cluster: LocalCluster) -> None:
+def test_the_health_check_loads_neither_the_client_nor_protobuf(cluster):
+    loaded = modules_of(cluster, "health")
+    assert not loaded & {*SLOW, "asyncio", "google.protobuf", "kvstore.client.async_client"}
+
+
+@pytest.mark.process
+def test_commands_on_keys_load_no_slow_package(cluster):
+    for words in (("put", "start", "1"), ("get", "start"), ("scan", "--prefix", "start")):
+        assert not modules_of(cluster, *words) & SLOW, words
+
+
+@pytest.mark.process
+def test_a_command_flushes_its_output_before_it_exits(cluster: LocalCluster) -> None:
     def kvstore(*arguments: str) -> tuple[int, bytes, bytes]:
         done = python("-c", PROGRAM, *arguments, endpoints=cluster.endpoints)
         return done.returncode, done.stdout, done.stderr
@@ -58,6 +58,6 @@ def test_a_short_command_flushes_its_output_before_it_exits(cluster: LocalCluste
     assert (code, printed, stderr.count(b"\n")) == (6, b"", 1)
 
 
-def test_other_commands_run_atexit_handlers() -> None:
+def test_a_command_runs_atexit_handlers() -> None:
     code = f"import atexit; atexit.register(print, 'tidied up'); {PROGRAM}"
     assert python("-c", code, "--version").stdout.endswith(b"tidied up\n")

@@ -1,1 +1,0 @@
-"""The fast path for short commands, which does not load the client. Begin with `run.py`."""
