@@ -23,7 +23,7 @@ print(*sum(extras, project["dependencies"]), sep="\n")' >/requirements.txt \
     && python -m venv --without-pip /opt/kvstore \
     && pip --python /opt/kvstore/bin/python install --no-cache-dir --requirement /requirements.txt
 
-COPY README.md LICENSE ./
+COPY hatch.toml README.md LICENSE ./
 COPY tools/build_wheel.sh tools/
 COPY cluster cluster
 COPY kvstore kvstore

@@ -1,6 +1,6 @@
 # `make` without a target lists the targets. Needs only make and Python 3.11 to 3.14.
 # The durations of the tests are those on two slow cores of 2 GHz.
-# To choose the interpreter: make test PYTHON=python3.14. By default, the first supported of PYTHONS.
+# To choose the interpreter: make test PYTHON=python3.14. By default, the first that is supported.
 PYTHON ?=
 VENV := .venv
 BIN := $(VENV)/bin
@@ -57,7 +57,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos chaos-proxies chaos-redis chaos-gateways chaos-coarse-clocks chaos-races chaos-access chaos-docker chaos-compose chaos-zones chaos-network chaos-operator chaos-overload chaos-slow-nodes chaos-storage chaos-year simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-windows test-arm64 test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos installed test-environment compiled simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-windows test-arm64 test-kubernetes check format proto docs site release clean
 
 # Two hash signs describe an everyday target, and three describe one that only help-all lists.
 EVERYDAY := \#\#
@@ -72,34 +72,14 @@ help-all: ## Also list the parts of these targets, and the rarer ones
 
 environment: $(READY_DEV) ## Install all development packages in .venv (1.4 GB; needs a C compiler)
 
-PYTHONS := $(BIN)/python .venv/bin/python python3 python3.14 python3.13 python3.12 python3.11 python
-# Identifies an installation of Python, or fails if nodes cannot run on it (see rocksdict's marker).
-IDENTIFY := -c 'import os, sys; (3, 11) <= sys.version_info < (3, 15) or sys.exit(1); \
-	print(os.path.realpath(sys.base_prefix), sys.version_info[:2])' 2>/dev/null
+# Smaller and larger installations, which campaigns ask for by name.
+installed: $(READY)
+test-environment: $(READY_TEST)
+compiled: $(COMPILED_READY)
 
 # Runs every time, and replaces the environment only if PYTHON names another interpreter.
 $(VENV)/pyvenv.cfg: FORCE
-	@for python in $(if $(PYTHON),"$(PYTHON)",$(PYTHONS)); do \
-		chosen=$$("$$python" $(IDENTIFY)) && break; \
-	done || { \
-		echo "kvstore needs Python 3.11 to 3.14, but $(if $(PYTHON),$(PYTHON) is not one,none is in PATH)."; \
-		echo "Install one with 'apt install python3-venv', 'brew install python@3.14' or 'uv python install 3.14'."; \
-		echo "Then run make again, with PYTHON=/path/to/python if it is not in PATH."; \
-		exit 2; \
-	} >&2; \
-	current=$$($(BIN)/python $(IDENTIFY)); \
-	test -e $@ && test "$$current" = "$$chosen" && $(BIN)/python -c 'import pip' 2>/dev/null && exit; \
-	"$$python" -c 'import ensurepip' 2>/dev/null || { \
-		echo "$$python cannot create a virtual environment. On Debian or Ubuntu: apt install python3-venv"; \
-		exit 2; \
-	} >&2; \
-	if test -e $@ && test "$$current" != "$$chosen"; then clear=--clear; else clear=; fi; \
-	test -z "$$clear" || test -n "$(PYTHON)" || { \
-		echo "The Python of $(VENV) is unsupported or gone. To replace $(VENV), run make again with PYTHON=$$python"; \
-		exit 2; \
-	} >&2; \
-	echo "creating $(VENV) with $$("$$python" --version)"; \
-	"$$python" -m venv $$clear $(VENV)
+	@tools/create_venv.sh $(VENV) "$(PYTHON)"
 
 # Each installation includes those above it. Stamp files come last, so a failed one is repeated.
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
@@ -157,67 +137,12 @@ durations: $(READY_DEV) ### Time tests on an idle machine, and update tests/dura
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) --record-durations \
 		-m 'not chaos and not (nightly and process)' $(TESTS)
 
-chaos-%: FORCE ## Run a campaign of faults by name, such as chaos-redis; chaos-list names them
-	@$(call list,^chaos[a-z-]*:.* $(RARE) )
-	@test $* = list
+CAMPAIGN = @JOBS=$(JOBS) CHAOS='$(CHAOS)' PATH="$(abspath $(BIN)):$$PATH" python tools/campaigns.py $@
+chaos-%: $(VENV)/pyvenv.cfg ## Run a campaign of tests/campaigns.toml, such as chaos-redis; chaos-list names them
+	$(CAMPAIGN)
 
-# Run as root, so that the tests can fill disks. These variables set the length:
-#   KVSTORE_CHAOS_ROUNDS   runs of kvstore chaos, two minutes each (10)
-#   KVSTORE_CHAOS_KILLS    leaders killed (20)
-#   KVSTORE_CHAOS_PASSES   passes from three nodes to six and back (10)
-chaos: $(READY_DEV) ### Inject all kinds of faults into real clusters while they grow and shrink (50 minutes)
-	$(BIN)/python -m pytest tests/chaos/test_kill_rounds.py tests/chaos/test_exactly_once_rounds.py \
-		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
-		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
-		tests/chaos/test_hundred_nodes.py \
-		tests/proof/workloads/test_planted_bugs.py tests/datatools tests/outages -m chaos -s
-
-chaos-proxies: $(READY_DEV) ### Inject faults under clients in Python, Node.js and Go, directly and behind nginx, HAProxy and the HTTP gateway (15 minutes)
-	$(BIN)/python -m pytest tests/proxies tests/http -m chaos -s
-
-chaos-redis: $(READY_DEV) ### Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (15 minutes)
-	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
-		tests/redis/streams tests/redis/libraries -m chaos -s
-
-chaos-gateways: $(READY_DEV) ### Simulate two Redis gateways under faults, and clients with local caches, in 250 seeds (10 minutes)
-	$(PYTEST) --numprocesses $(JOBS) tests/simulation/gateways -m chaos
-
-chaos-coarse-clocks: $(READY_DEV) ### Simulate clients with the coarse clock of Windows, in 40 seeds (2 minutes)
-	$(PYTEST) --numprocesses $(JOBS) tests/simulation/test_coarse_clocks.py -m chaos
-
-chaos-races: $(READY_DEV) ### Search for orders of messages that break the invariants of transactions, snapshots, TTLs and fences (15 minutes)
-	$(PYTEST) --numprocesses $(JOBS) tests/simulation/races -m chaos
-
-chaos-access: $(READY_DEV) ### Revoke tokens and shrink roles beside simulated faults, in 200 seeds (5 minutes)
-	$(PYTEST) --numprocesses $(JOBS) tests/simulation/access -m chaos
-
-chaos-operator: $(READY_DEV) ### Simulate an operator who stops nodes, edits flags and boots old machines, in 200 seeds (15 minutes)
-	$(PYTEST) --numprocesses $(JOBS) tests/simulation/careless tests/simulation/survival -m chaos
-
-chaos-overload: $(READY_DEV) ### Compare servable loads with and without overload control, in 200 seeds, of which some are known to fail (10 minutes)
-	$(PYTEST) --numprocesses $(JOBS) tests/simulation/overload -m chaos
-
-chaos-slow-nodes: $(READY_DEV) ### Compare the reactions to slow nodes with doing nothing, in 300 seeds, and load a busy host (30 minutes)
-	$(PYTEST) --numprocesses $(JOBS) tests/simulation/slow_nodes tests/process/faults/test_slow_cpu.py -m chaos
-
-chaos-docker: $(READY) ### Inject faults into a cluster of containers and check the history (2 minutes; needs Docker; CHAOS=)
-	$(BIN)/kvstore chaos --compose docker-compose.yml $(CHAOS)
-
-chaos-compose: $(READY_TEST) ### End chaos runs in every way beside a user's project, with Compose 1.29 and 2 (25 minutes; needs Docker or root)
-	tests/docker/compose_check.sh $(BIN)/python -m pytest tests/docker -m chaos
-
-chaos-zones: $(COMPILED_READY) ### Inject lasting faults into nine hosts in three zones, with TLS and a Redis gateway (20 minutes; needs root)
-	$(RUN_COMPILED) kvstore chaos --network namespaces --nodes 9 --zones 3 --round-trip 40ms --secure --redis --duration 20m
-
-chaos-network: $(READY_DEV) ### Run backups, restores, mirrors and scans over thin links between hosts (needs root)
-	$(BIN)/python -m pytest tests/network tests/liveness tests/simulation/test_bad_nodes.py -m chaos -s
-
-chaos-storage: $(READY_DEV) ### Kill nodes during log rotation and compaction, cut the power, damage files, and check for data loss (100 minutes)
-	$(BIN)/python -m pytest tests/chaos/test_storage_rounds.py tests/chaos/test_damage_rounds.py \
-		tests/chaos/test_damage_to_all.py tests/process tests/proof/chaos tests/power -m chaos -s
-
-chaos-year: $(READY_DEV) ### Run a year of use on real processes whose clocks jump, and fail on whatever grows (20 minutes; needs a C compiler)
-	$(BIN)/python -m pytest tests/year -m chaos -s
+chaos: $(VENV)/pyvenv.cfg ### Run the campaign with all kinds of faults
+	$(CAMPAIGN)
 
 # Uses the compiled build if it is up to date. Compiling takes minutes, so this target compiles only
 # for 1,000 seeds or more, where it pays off.
@@ -225,7 +150,7 @@ SIMULATE = kvstore simulate --seeds $(SEEDS) --from $(FROM) --profile $(PROFILE)
 simulate: $(READY) ## Run clusters in simulation, with faults (SEEDS=, FROM=, PROFILE=, JOBS=)
 	@if test $(SEEDS) -ge 1000 && command -v cc >/dev/null; then $(MAKE) $(COMPILED_READY); fi
 	@if test -e $(COMPILED_READY) && \
-		test -z "$$(find pyproject.toml cluster kvstore -name '*.[pt][yo]*' -newer $(COMPILED_READY))"; \
+		test -z "$$(find *.toml cluster kvstore -name '*.[pt][yo]*' -newer $(COMPILED_READY))"; \
 		then $(RUN_COMPILED) $(SIMULATE); else $(BIN)/$(SIMULATE); fi
 
 models: $(VENV)/pyvenv.cfg ## Check the models of the transactions exhaustively (90 seconds; needs Spin; MODELS=)
@@ -255,7 +180,7 @@ wheel: $(VENV)/pyvenv.cfg ## Build the release wheel, compiled by mypyc (5 minut
 
 # An environment with the compiled wheel, and the packages of .venv. Commands run in its directory, because at the top of the
 # checkout kvstore/ would shadow the installed package.
-$(COMPILED_READY): pyproject.toml $(SOURCES) $(VENV)/pyvenv.cfg | $(READY_DEV)
+$(COMPILED_READY): pyproject.toml hatch.toml $(SOURCES) $(VENV)/pyvenv.cfg | $(READY_DEV)
 	rm -rf $(COMPILED)
 	tools/build_wheel.sh $(COMPILED)/dist $(BIN)/python
 	$(BIN)/python tools/layer_environment.py $(COMPILED)/venv $(COMPILED)/dist/*.whl

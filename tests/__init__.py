@@ -73,8 +73,8 @@ installed.
 cases, `tests/nightly.toml` lists those cases, and `make test-nightly` runs the others. Cases marked
 `chaos` have their own targets, such as `make chaos`.
 
-`KVSTORE_CHAOS_SEED` repeats a run of the chaos tests, and the Makefile names the variables for
-their length.
+`KVSTORE_CHAOS_SEED` repeats a run of the chaos tests, and `tests/campaigns.toml` names the
+variables for their length.
 
 Most tests fork their nodes from a process that has already imported all modules
 (`tests/support/warm_nodes.py`), which saves most of the startup time. `warm_commands.py` beside it

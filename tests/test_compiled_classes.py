@@ -17,9 +17,9 @@ _INHERITS = re.compile(r"^class \w+\(", re.MULTILINE)
 
 
 def compiled_modules() -> set[Path]:
-    """Returns the modules that `make wheel` compiles, according to pyproject.toml."""
-    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    hook = settings["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["mypyc"]
+    """Returns the modules that `make wheel` compiles, according to hatch.toml."""
+    settings = tomllib.loads((ROOT / "hatch.toml").read_text())
+    hook = settings["build"]["targets"]["wheel"]["hooks"]["mypyc"]
     # When installed, cluster/ is in kvstore/. Here that is a symlink, which globs do not follow.
     patterns, excluded = (
         [each.removeprefix("/").replace("kvstore/cluster", "cluster") for each in hook[name]]

@@ -1,4 +1,4 @@
-"""Each place that "Add an operation on a key" in CONTRIBUTING.md names has every operation."""
+"""Each place that "Add an operation on a key" in extending.md names has every operation."""
 
 import inspect
 import re

@@ -23,14 +23,14 @@ mkdir -p "$unpacked" "$mypyc"
 tar -xzf "$dist"/kvstore-*.tar.gz -C "$unpacked" --strip-components 1
 mv "$unpacked/cluster" "$unpacked/kvstore/cluster"
 sed -i.bak -e '/^exclude = ...kvstore.cluster..$/d' \
-    -e '/^.tool.hatch.build.targets.wheel.force-include.$/,/^$/d' "$unpacked/pyproject.toml"
+    -e '/^.build.targets.wheel.force-include.$/,/^$/d' "$unpacked/hatch.toml"
 test -z "${UNPACK_ONLY:-}" || exit 0
 
 # Link-time optimization inlines mypyc's helpers into all modules, and uses every core. Not all
 # linkers have it. The flags go into CPPFLAGS, because CFLAGS would replace Python's own.
 flags=-fvisibility=hidden
 if [ "${OPTIMIZE:-yes}" = no ]; then
-    sed -i.bak 's/^opt_level = .*/opt_level = "0"/' "$unpacked/pyproject.toml"
+    sed -i.bak 's/^opt_level = .*/opt_level = "0"/' "$unpacked/hatch.toml"
 elif echo 'int main(void) { return 0; }' |
     ${CC:-cc} -Werror -flto=auto -x c -o "$mypyc/probe" - 2>/dev/null; then
     flags="$flags -flto=auto"

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.checkouts import commit, write
+from tools import campaigns
 from tools.changes import git
 
 ROOT = Path(__file__).parents[2]
@@ -31,6 +32,7 @@ def _tree(tmp_path: Path) -> Path:
     fake(tmp_path, "bin/spin", "")
     fake(tmp_path, INSTALL, "")
     fake(tmp_path, "tests/docker/compose_check.sh", "")
+    shutil.copy(ROOT / "tests/campaigns.toml", tmp_path / "tests")
     commit(tmp_path)
     release = git(tmp_path, "rev-parse", "--short", "HEAD").strip()
     write(tmp_path, {"Makefile": re.sub(r"(?m)^(RELEASE := ).*", rf"\g<1>{release}", MAKEFILE)})
@@ -69,7 +71,7 @@ def test_the_workflows_run_every_stage_and_each_target_exists(tree: Path) -> Non
     code, nightly, _ = run(tree, *stages_of("nightly.yml"))
     assert code == 0
     for target in re.findall(r"made (\S+)", usual + nightly):
-        assert f"\n{target}:" in MAKEFILE
+        assert f"\n{target}:" in MAKEFILE or target in campaigns.read_table()
 
 
 def test_a_failure_does_not_stop_later_stages_and_skipped_tests_are_counted(tree: Path) -> None:

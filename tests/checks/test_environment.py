@@ -35,9 +35,10 @@ def add_python(path: Path, version: tuple[int, int] | None = None) -> None:
 def _tree(tmp_path: Path) -> Path:
     tree = tmp_path / "my checkout"
     write(tree, {"pyproject.toml": "", "pip.py": PIP})
-    shutil.copy(ROOT / "Makefile", tree)
-    for folder in ("bin", "cluster", "kvstore"):
+    for folder in ("bin", "cluster", "kvstore", "tools"):
         (tree / folder).mkdir()
+    for file in ("Makefile", "tools/create_venv.sh"):
+        shutil.copy(ROOT / file, tree / file)
     for program in ("make", "find", "touch"):
         (tree / "bin" / program).symlink_to(shutil.which(program))
     add_python(tree / "bin/python3")

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import re
 import subprocess
+import sys
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from tests.support import nightly_tests
-from tools import check_test_imports
+from tools import campaigns, check_test_imports
 
 ROOT = Path(__file__).parents[2]
 
 
 def test_every_file_with_chaos_tests_has_a_target() -> None:
     commands = (ROOT / "Makefile").read_text().replace("\\\n", " ").splitlines()
+    commands += map(campaigns.command_of, campaigns.read_table().values())
     named = {
         ROOT / path
         for command in commands
@@ -37,17 +39,39 @@ def make(*targets: str) -> tuple[int, list[str]]:
 
 
 def test_make_lists_about_twenty_targets_and_the_others_on_request() -> None:
-    everyday, campaigns, every = (make(each)[1] for each in ("help", "chaos-list", "help-all"))
+    everyday, listed, every = (make(each)[1] for each in ("help", "chaos-list", "help-all"))
     assert "test" in everyday
     assert len(everyday) <= 22
-    assert {"chaos", "chaos-redis"} <= set(campaigns) - set(everyday)
-    assert {*everyday, *campaigns, "durations"} <= set(every)
+    assert {"chaos", "chaos-redis"} <= set(listed) - set(everyday)
+    assert {*everyday, "chaos", "durations"} <= set(every)
 
 
 def test_an_unknown_campaign_fails_and_lists_the_others() -> None:
-    code, campaigns = make("chaos-list")
-    assert code == 0
-    assert make("chaos-rediss") == (2, campaigns)
+    names = list(campaigns.read_table())
+    assert make("chaos-list") == (0, names)
+    assert make("chaos-rediss") == (2, names)
+
+
+def test_a_campaign_installs_its_packages_and_fails_if_its_tests_do(tmp_path: Path) -> None:
+    for program, script in (("make", 'echo "made $2"'), ("python", 'echo "$@"; exit 7')):
+        (tmp_path / program).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / program).chmod(0o755)
+    done = subprocess.run(
+        [sys.executable, "tools/campaigns.py", "chaos-races"],
+        cwd=ROOT,
+        env={"PATH": str(tmp_path), "JOBS": "5"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    made, *_, ran = done.stdout.splitlines()
+    assert (done.returncode, made) == (7, "made environment")
+    assert ran == "-m pytest tests/simulation/races -m chaos --dist worksteal --numprocesses 5"
+
+
+def test_the_makefile_has_every_target_that_a_campaign_needs() -> None:
+    for campaign in campaigns.read_table().values():
+        assert f"\n{campaign.get('needs', 'environment')}: " in (ROOT / "Makefile").read_text()
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 from tests.docs.test_pages import ROOT, anchor_of, anchors_of
 
 _SOURCES = (
-    "Dockerfile Makefile pyproject.toml *.yml .ci/* .github/**/*.yml benchmarks/**/*.py"
+    "Dockerfile Makefile *.toml *.yml .ci/* .github/**/*.yml benchmarks/**/*.py"
     " cluster/**/*.py deploy/**/* examples/**/*.py examples/*.sh kvstore/**/*.py"
     " kvstore/dashboard/**/*.js monitoring/**/* proto/**/*.proto tools/**/*.py tools/**/*.toml"
 )
