@@ -65,7 +65,8 @@ class Compare:
 
     @classmethod
     def value(cls, key: bytes | str, relation: RelationName, value: bytes | str) -> Compare:
-        """Compares the value of `key` bytewise. An absent key compares as the empty value."""
+        """Compares the value of `key` bytewise, so "9" > "29". An absent key compares as the empty
+        value."""
         return cls(key, Subject.VALUE, relation, value)
 
     @classmethod

@@ -149,15 +149,17 @@ class AsyncLive(LiveReads[V]):
     lookups also take str. Each read decodes the value anew. Loop over `items()` or `copy()`, which
     do not change.
 
-    A key that `for key in live` or `list(live)` has yielded can be looked up once, even if it was
-    deleted meanwhile, unless `in` or `get` has said so. A running loop can look up its current key
-    any number of times, also as str. Any other lookup sees the current state.
+    Code such as `for key in live: print(live[key])` does not fail if a key is deleted meanwhile:
+    `live[key]` then returns the value that the key had when it was listed. A running loop can do
+    that with its current key any number of times. After `list(live)`, it works once for each key,
+    unless `in` or `get` has already reported the key as absent. Any other lookup sees the current
+    state.
 
     The mapping learns of writes a moment after they are acknowledged, even of this client's, and
-    may show only a part of a transaction, above all without a hash tag. It drops expired keys,
-    outlasts outages, and reloads if it has missed changes. While it cannot follow the keys, as
-    above `bytes_max` or without permission, every read raises that error. The mapping keeps trying,
-    and works again when the problem is gone.
+    may show only a part of a transaction that is large or whose keys have no common hash tag. It
+    drops expired keys, outlasts outages, and reloads if it has missed changes. While it cannot
+    follow the keys, as above `bytes_max` or without permission, every read raises that error. The
+    mapping keeps trying, and works again when the problem is gone.
     """
 
     def __init__(
