@@ -25,7 +25,7 @@ def test_each_row_takes_its_number_from_a_constant() -> None:
         ("${codec.limits.KEY_BYTES_MAX} bytes", "4,096 bytes"),
         ("${codec.limits.KEY_BYTES_MAX} KiB", "4 KiB"),
         ("${codec.steps.HOLD_MS_MAX} minutes", "5 minutes"),
-        ("${redis.scripting.limits.CPU_S_PER_CALL} ms", "0.5 ms"),
+        ("${gateways.redis.scripting.limits.CPU_S_PER_CALL} ms", "0.5 ms"),
         ("${value_bytes} MiB", "1 MiB"),
     ],
 )
