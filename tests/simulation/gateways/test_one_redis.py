@@ -103,7 +103,7 @@ def test_watch_and_publish_work_without_a_history():
             began_s = stage.cluster.now_s
             assert gateway.ask("WATCH lock", "MULTI", "INCR a", "EXEC") == [round_number]
             assert gateway.ask("PUBLISH news 1") == 0
-            assert round_number == 1 or stage.cluster.now_s - began_s < 1
+            assert stage.cluster.now_s - began_s < 1
             stage.wait(20)
 
 

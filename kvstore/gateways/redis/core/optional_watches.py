@@ -9,7 +9,7 @@ from kvstore import AsyncClient, AsyncWatch, Unavailable
 from kvstore.client import gateway_hooks
 
 _RECHECK_S: Final = 30.0
-_RECHECK_TIMEOUT_S: Final = 0.2
+_PROBE_S: Final = 0.2
 
 
 class OptionalWatches:
@@ -17,25 +17,30 @@ class OptionalWatches:
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
-        self._recheck_at_s: float | None = None
-        """None while the cluster is thought to keep a history."""
+        self._recheck_at_s = 0.0
+        """0 unless the cluster has said that it keeps no history."""
+        self._timeout_s: float | None = _PROBE_S
+        """Short while the cluster may lack a history, so that no command times out for that."""
 
     async def start(self, **options: Any) -> AsyncWatch[bytes] | None:
         """Returns a running watch, which the caller must close, or None without a history.
 
         `options` are those of the client's `watch`.
         """
-        now_s = asyncio.get_running_loop().time
-        if self._recheck_at_s is not None:
+        now_s, timeout_s = asyncio.get_running_loop().time, self._timeout_s
+        if self._recheck_at_s:
             if now_s() < self._recheck_at_s:
                 return None
-            self._recheck_at_s, options["timeout_s"] = now_s() + _RECHECK_S, _RECHECK_TIMEOUT_S
-        try:
-            watch = await self._client.watch(**options).__aenter__()
-        except Unavailable as problem:
-            if self._recheck_at_s is None and not gateway_hooks.are_watches_disabled(problem):
-                raise
             self._recheck_at_s = now_s() + _RECHECK_S
-            return None
-        self._recheck_at_s = None
+        try:
+            watch = await self._client.watch(timeout_s=timeout_s, **options).__aenter__()
+        except Unavailable as problem:
+            if self._recheck_at_s or gateway_hooks.are_watches_disabled(problem):
+                self._recheck_at_s, self._timeout_s = now_s() + _RECHECK_S, _PROBE_S
+                return None
+            if timeout_s is None:
+                raise
+            self._timeout_s = None  # the cluster is only slow
+            return await self.start(**options)
+        self._recheck_at_s, self._timeout_s = 0.0, None
         return watch
