@@ -119,6 +119,17 @@ def test_transactions_that_list_keys_and_write_take_turns(stage):
     assert sorted(each if isinstance(each, int) else len(each) for each in seen) == [*range(6)]
 
 
+def test_a_transaction_deletes_the_keys_that_it_lists_although_the_disks_are_full():
+    with a_stage_for_gateways(partitions=2, disk_reserve_bytes=1 << 20) as stage:
+        gateway = Gateway(stage)
+        gateway.ask("SET old 1")
+        for node in stage.cluster.nodes:
+            node.files.capacity_bytes = node.files.used_bytes + (800 << 10)
+        stage.wait(5)
+        assert "short of space" in gateway.ask("MULTI", "KEYS *", "SET new 1", "EXEC")
+        assert gateway.ask("MULTI", "KEYS *", "DEL old", "EXEC") == [["old"], 1]
+
+
 def test_exec_checks_the_absent_keys_of_any_number_of_watch_commands(stage):
     watcher, other = Gateway(stage), Gateway(stage)
     watcher.ask(*(f"WATCH key{n}" for n in range(20)), "WATCH lock")

@@ -33,7 +33,7 @@ _FLUSH_RETRY_S: Final = 0.2
 _READS: Final = CommandFlag.READONLY | CommandFlag.ALONE
 _NOT_ATOMIC: Final = (
     "Not atomic: may or may not see the keys that others write meanwhile. Scripts and MULTIs that "
-    "both list and write the keys of a database take turns with each other."
+    "both list and write the keys of a database take turns, unless the disks are full."
 )
 
 

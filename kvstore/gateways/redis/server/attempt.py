@@ -141,6 +141,8 @@ class Attempt:
             # No reply depends on these reads. A command stays blocked until one key changes.
             await self.buffer.reads.confirm(is_atomic=False, in_order=in_order)
             return
+        if not any(job.takes_turns for job in self.batch.jobs):
+            self.buffer.turns.clear()
         await self.buffer.commit(in_order=in_order, waits_in_doubt=self._is_outcome_awaited)
         self.buffer.store.count_lookups(self.buffer.hits, self.buffer.misses)
 

@@ -109,6 +109,8 @@ class CommandJob:
         """How many blocked commands the job may serve."""
         self.must_block = False
         """Whether the job's blocking command has found its keys read-only, and so has to wait."""
+        self.takes_turns = True
+        """False once a full disk has refused the job, which may only delete the keys it lists."""
         self.size = 0
         self.keys = set(work.watched)
         """The stored keys that the job is expected to use."""

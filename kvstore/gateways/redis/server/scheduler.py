@@ -464,6 +464,9 @@ class JobScheduler:
         if isinstance(problem, ReadOnly) and job.is_blocking and not job.must_block:
             job.must_block = job.runs_alone = True
             return [job]
+        if attempt.buffer.turns and job.takes_turns and gateway_hooks.is_disk_full(problem):
+            job.takes_turns, job.runs_alone = False, True  # the key of the turn needs space
+            return [job]
         if key is not None and isinstance(problem, Unavailable):
             try:
                 gateway_hooks.require_own_cluster(self._store.client)
