@@ -19,7 +19,7 @@ from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_
 from kvstore.datatools.bulk.special_keys import database_of, has_pages, is_gateway_key
 from kvstore.datatools.bulk.writer import BATCH_BYTES, BATCH_KEYS
 from kvstore.datatools.mirror.claims import Diverged, require_no_loop
-from kvstore.datatools.mirror.sides import add_label, label_errors, labelled
+from kvstore.datatools.mirror.sides import Warn, add_label, label_errors, labelled
 from kvstore.datatools.mirror.state import decode_state
 from kvstore.datatools.mirror.target import MirrorTarget
 
@@ -34,6 +34,11 @@ def require_whole_database(prefix: bytes) -> None:
         raise _partial_database(found[1])
 
 
+def _is_within_database(prefix: bytes, key: bytes) -> bool:
+    """Returns whether `prefix` is longer than each prefix of a Redis database that `key` has."""
+    return 0 < max((end.end() for end in re.finditer(rb"\d/", key)), default=0) < len(prefix)
+
+
 def _partial_database(database: bytes) -> InvalidArgument:
     return InvalidArgument(
         "the prefix covers only a part of a Redis database, so the standby would lack the contents"
@@ -44,13 +49,14 @@ def _partial_database(database: bytes) -> InvalidArgument:
 class MarkUpdates:
     """The updates of one mark. During a full copy, they cover the keys before `copy_from`."""
 
-    def __init__(self, mark: Mark, target: MirrorTarget, cluster: ClusterMap) -> None:
-        """`cluster` is the map of the target."""
+    def __init__(self, mark: Mark, target: MirrorTarget, cluster: ClusterMap, warn: Warn) -> None:
+        """`cluster` is the map of the target. `warn` may get the same warning many times."""
         self.copy_from = target.state.copy_from
         """Where the full copy continues after the updates so far; None if it is complete."""
         self._mark = mark
         self._target = target
         self._cluster = cluster
+        self._warn = warn
 
     async def batches(self, more_keys: Iterable[bytes]) -> AsyncGenerator[list[Update], None]:
         """Yields the updates for the mark's changes and `more_keys`, and continues a full copy."""
@@ -134,8 +140,11 @@ class MarkUpdates:
         key, record, limits = entry.key, entry.record, self._cluster.settings
         if record is None:
             return Row(key, None)
-        if has_pages(record) and len(self._target.prefix) > len(database := database_of(key)):
-            raise _partial_database(database)  # of a gateway with a prefix of its own
+        if has_pages(record) and _is_within_database(self._target.prefix, key):
+            problem = _partial_database(database_of(key))  # of a gateway with a prefix of its own
+            if self._target.state.mark is None:
+                raise problem
+            self._warn(str(problem))  # to stop now would leave all other keys behind too
         if len(record.value) > limits.value_bytes_max:  # the limit may have risen
             with label_errors("target"):
                 self._cluster = await self._target.client.cluster_map()

@@ -98,10 +98,37 @@ def test_a_part_of_a_redis_database_is_refused_before_anything_changes(sites: Si
     sites.mirror_once(b"redis/0/")
 
 
-def test_no_large_collection_is_mirrored_without_its_contents(sites: Sites) -> None:
+def store_large_hash(sites: Sites, gateway_prefix: bytes) -> None:
+    """Stores the hash user:1 in A, as a gateway with `gateway_prefix` would."""
     fields = (f"HSET user:1 field{n} {n:0100}" for n in range(200))
     sites.run(ask(sites.kv.client(sites.a), *fields))
-    moved = {b"shop" + key[5:]: value for key, value in sites.contents(sites.kv.a).items()}
+    stored = sites.contents(sites.kv.a).items()
+    moved = {key.replace(b"redis/", gateway_prefix, 1): value for key, value in stored}
     sites.run(sites.kv.a.put_many(moved))
+
+
+def test_no_mirror_begins_with_a_large_collection_without_its_contents(sites: Sites) -> None:
+    store_large_hash(sites, b"shop/")
     with pytest.raises(InvalidArgument, match=r"whole database, with --prefix shop/0/$"):
         sites.mirror_once(b"shop/0/user:")
+
+
+@pytest.mark.parametrize("prefix", [b"tenant/42/redis/", b"tenant/42/redis/0/"])
+def test_a_number_in_the_prefix_of_a_gateway_is_not_taken_for_its_database(
+    sites: Sites, prefix: bytes
+) -> None:
+    store_large_hash(sites, b"tenant/42/redis/")
+    assert sites.mirror_once(prefix).warnings == []
+    assert b"tenant/42/redis/0/user:1" in sites.contents(sites.kv.b)
+
+
+def test_a_running_mirror_goes_on_if_a_collection_grows_beyond_its_prefix(sites: Sites) -> None:
+    process = sites.mirror(b"shop/0/user:")
+    process.catch_up()
+    store_large_hash(sites, b"shop/")
+    process.catch_up()
+    sites.run(sites.kv.a.put("shop/0/user:2", "later"))
+    process.catch_up()
+    assert sites.contents(sites.kv.b)[b"shop/0/user:2"] == b"later"
+    (warning,) = process.warnings
+    assert warning.endswith("whole database, with --prefix shop/0/")
