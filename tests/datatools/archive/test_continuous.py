@@ -202,12 +202,17 @@ def test_old_files_go_and_every_listed_time_can_be_restored(
     assert command("restore", str(folder), "--check").code == 0
 
 
-def test_a_start_without_keep_goes_on_with_the_last_period(source, at_source, folder):
-    with backing_up(folder, "--keep=2s", *at_source):
+@pytest.mark.parametrize(("given", "kept_s"), [("2s", 3600), ("2h", 7200)])
+async def test_a_start_without_keep_takes_the_longer_of_the_default_and_the_last_period(
+    clusters, at_source, folder, given, kept_s
+):
+    with backing_up(folder, f"--keep={given}", *at_source):
         block_until((folder / "keep-seconds.txt").exists)
-    with backing_up(folder, *at_source):
-        first = list(folder.glob("bases/*"))
-        block_until(lambda: source.increment("count") and not any(each.exists() for each in first))
+    async with AsyncClient(clusters[0].endpoints, timeout_s=TIMEOUT_S) as kv:
+        default = Schedule(1, 3600, is_keep_given=False)
+        recorder = Recorder(kv, DirectoryStore(folder), default, AsyncMock(), print, now_ms)
+        await recorder._load_tail()
+    assert recorder._schedule.keep_s == kept_s
 
 
 @pytest.fixture(scope="module")
