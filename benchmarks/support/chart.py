@@ -9,6 +9,7 @@ from statistics import median
 from typing import Final
 
 from kvstore.proof.report.chart import round_up
+from kvstore.proof.report.markup import svg_line, svg_text
 
 FIVE_REPLICAS: Final = "kvstore, 5 replicas"
 _COLORS: Final = {"kvstore": "#1f6fb4", FIVE_REPLICAS: "#222", "etcd": "#d1661f"}
@@ -41,7 +42,7 @@ def image(note: str, panels: Sequence[Panel]) -> str:
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {height}"'
         ' font-family="sans-serif" font-size="13">',
         f'<rect width="{_WIDTH}" height="{height}" fill="#fff"/>',
-        _text(12, 22, note, "start"),
+        svg_text(12, 22, note),
         *_legend(panels),
     ]
     width = _WIDTH // len(panels)
@@ -55,7 +56,7 @@ def _legend(panels: Sequence[Panel]) -> Iterator[str]:
     for store, color in reversed(_COLORS.items()):
         if any(store in each.lines for each in panels):
             left -= 7 * len(store) + 30  # about 7 pixels for a letter
-            yield _text(left, 22, f"● {store}", "start", color)
+            yield svg_text(left, 22, f"● {store}", colour=color)
 
 
 def _panel(left: int, right: int, panel: Panel) -> Iterator[str]:
@@ -68,20 +69,26 @@ def _panel(left: int, right: int, panel: Panel) -> Iterator[str]:
     def y(value: float) -> float:
         return _BOTTOM - (_BOTTOM - _TOP) * value / top
 
-    yield _text(middle, _TOP - 12, panel.title)
-    yield _text(middle, _BOTTOM + 34, panel.x_label)
+    yield svg_text(middle, _TOP - 12, panel.title, anchor="middle")
+    yield svg_text(middle, _BOTTOM + 34, panel.x_label, anchor="middle")
     for row, (store, caption) in enumerate(panel.captions.items(), 1):
-        yield _text(middle, _BOTTOM + 34 + row * _CAPTION_HEIGHT, caption, color=_COLORS[store])
-    yield from (_text(x(tick), _BOTTOM + 17, str(tick)) for tick in ticks)
+        yield svg_text(
+            middle,
+            _BOTTOM + 34 + row * _CAPTION_HEIGHT,
+            caption,
+            anchor="middle",
+            colour=_COLORS[store],
+        )
+    yield from (svg_text(x(tick), _BOTTOM + 17, str(tick), anchor="middle") for tick in ticks)
     for value in (0, top / 2, top):
-        yield _line([(left, y(value)), (right, y(value))], "#ddd", 1)
-        yield _text(left - 5, y(value) + 4, format(value, panel.y_format), "end")
+        yield svg_line([(left, y(value)), (right, y(value))], "#ddd", 1)
+        yield svg_text(left - 5, y(value) + 4, format(value, panel.y_format), anchor="end")
     for store, series in panel.lines.items():
         color = _COLORS[store]
         points = [(x(at), y(median(runs))) for at, runs in series.items()]
-        yield _line(points, color, 2)
+        yield svg_line(points, color, 2)
         for (across, up), runs in zip(points, series.values(), strict=True):
-            yield _line([(across, y(min(runs))), (across, y(max(runs)))], color, 1)
+            yield svg_line([(across, y(min(runs))), (across, y(max(runs)))], color, 1)
             yield f'<circle cx="{across:.1f}" cy="{up:.1f}" r="3.5" fill="{color}"/>'
 
 
@@ -89,12 +96,3 @@ def _axis_top(highest: float) -> float:
     """Returns a round number just above `highest`. A taller axis would flatten the lines."""
     step = 2 * round_up(highest / 12)
     return step * max(1, ceil(highest / step))
-
-
-def _line(points: Sequence[tuple[float, float]], color: str, width: int) -> str:
-    text = " ".join(f"{x:.1f},{y:.1f}" for x, y in points)
-    return f'<polyline points="{text}" fill="none" stroke="{color}" stroke-width="{width}"/>'
-
-
-def _text(x: float, y: float, text: str, anchor: str = "middle", color: str = "#222") -> str:
-    return f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}" fill="{color}">{text}</text>'

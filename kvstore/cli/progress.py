@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from typing import Final
 
-from kvstore.console.printing import counted, print_message
+from kvstore.codec.text import counted
+from kvstore.console.printing import print_message
 
 ProgressCallback = Callable[[int, int], None]
 """Called with the current position, in the units of the total, and the number of items done."""

@@ -77,3 +77,10 @@ def instead_of_pattern(pattern: bytes) -> str:
 def to_cell(data: bytes) -> str:
     """Returns `data` for display, escaping invalid UTF-8, control codes and layout controls."""
     return data.decode(errors="backslashreplace").translate(_CONTROLS)
+
+
+def counted(number: int, plural: str, singular: str = "", *, commas: bool = False) -> str:
+    """Returns a number with its noun, such as "2 keys" or "1 key". A regular noun needs no
+    `singular`. `commas` separate the thousands."""
+    noun = (singular or plural.removesuffix("s")) if number == 1 else plural
+    return f"{number:,} {noun}" if commas else f"{number} {noun}"

@@ -11,10 +11,10 @@ from kvstore.client.admin.health import (
     Severity,
     describe_degraded_links,
     partitions_without_majority,
-    pluralize,
 )
 from kvstore.client.admin.status import ClusterStatus, NodeStatus, Shape
 from kvstore.cluster.ids import GroupId, NodeId
+from kvstore.codec.text import counted
 from kvstore.dashboard.observer import PollResult
 
 EVENTS_KEPT: Final = 100
@@ -92,8 +92,11 @@ class EventLog:
         else:
             self._leader_changes = 0
         self._leader_changes += changed
-        text = pluralize(
-            self._leader_changes, "new leader of a partition", "new leaders of partitions"
+        text = counted(
+            self._leader_changes,
+            "new leaders of partitions",
+            "new leader of a partition",
+            commas=True,
         )
         self._leader_event = ClusterEvent(at_s, Severity.NOTICE, text)
         self.events.append(self._leader_event)
@@ -128,7 +131,7 @@ def _availability_events(before: ClusterStatus, now: ClusterStatus) -> Iterator[
     if halted > earlier:
         yield (
             Severity.TROUBLE,
-            pluralize(halted, "partition cannot be used", "partitions cannot be used"),
+            counted(halted, "partitions cannot be used", "partition cannot be used", commas=True),
         )
     elif earlier and not halted:
         yield Severity.GOOD, "All partitions can be used again"

@@ -14,10 +14,9 @@ from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client.outcomes import after_earlier_steps
-from kvstore.codec.text import to_cell
+from kvstore.codec.text import counted, to_cell
 from kvstore.console.printing import (
     OutputLost,
-    counted,
     print_message,
     reporting_applied_write,
     write_line,

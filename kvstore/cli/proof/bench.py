@@ -12,8 +12,8 @@ from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output, write_rows
 from kvstore.cli.parser import Parser, bounded, duration, integer, number
 from kvstore.cli.progress import progress
+from kvstore.codec.text import counted
 from kvstore.console.printing import (
-    counted,
     print_message,
     reporting_applied_write,
     write_json,
@@ -258,7 +258,7 @@ async def _run_load(options: Options, client: AsyncClient, plan: LoadPlan) -> Lo
 
 
 def _describe_callers(plan: LoadPlan) -> str:
-    callers = f"{plan.callers} caller{'' if plan.callers == 1 else 's'}"
+    callers = counted(plan.callers, "callers")
     return callers if plan.processes == 1 else f"{callers} in each of {plan.processes} processes"
 
 

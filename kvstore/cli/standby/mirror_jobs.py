@@ -17,8 +17,8 @@ from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
 from kvstore.cli.service import as_service
 from kvstore.cli.standby.overwrite import confirm_overwrite
-from kvstore.codec.text import to_json
-from kvstore.console.printing import OutputLost, counted, print_message, shortened
+from kvstore.codec.text import counted, to_json
+from kvstore.console.printing import OutputLost, print_message, shortened
 from kvstore.datatools.mirror.compare import compare
 from kvstore.datatools.mirror.mirror import Mirror, MirrorStatus
 from kvstore.datatools.mirror.users import compare_users, summary

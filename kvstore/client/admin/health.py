@@ -27,7 +27,7 @@ from kvstore.cluster.errors import (
     RECOVERED_TWICE,
 )
 from kvstore.cluster.ids import META_GROUP, GroupId, NodeId
-from kvstore.codec.text import prefix_option, to_cell
+from kvstore.codec.text import counted, prefix_option, to_cell
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, NodeStatus, Shape
@@ -216,7 +216,7 @@ def _describe_losses(losses: Mapping[Any, Collection[GroupId]]) -> str:
 def describe_groups(groups: Collection[GroupId]) -> str:
     """Counts Raft groups in words, such as "8 partitions and the meta group"."""
     partitions = sum(group != META_GROUP for group in groups)
-    parts = [pluralize(partitions, "partition", "partitions")] if partitions else []
+    parts = [counted(partitions, "partitions", commas=True)] if partitions else []
     return " and ".join([*parts, "the meta group"] if META_GROUP in groups else parts)
 
 
@@ -289,11 +289,6 @@ def describe_read_only(entry: ReadOnlyPrefix) -> str:
 
 def _keys_of(entry: ReadOnlyPrefix) -> str:
     return f"the keys with prefix {to_cell(entry.prefix)}" if entry.prefix else "all keys"
-
-
-def pluralize(number: int, one: str, many: str) -> str:
-    """Formats a number with the singular or plural of what it counts."""
-    return f"{number:,} {one if number == 1 else many}"
 
 
 def _summarize_no_response(status: ClusterStatus | None, problem: str | None) -> HealthSummary:
@@ -383,7 +378,9 @@ def _describe_elections(status: ClusterStatus) -> str:
     without = sum(group.leader is None for group in status.partitions)
     if not without:
         return ""
-    return pluralize(without, "partition chooses a new leader", "partitions choose new leaders")
+    return counted(
+        without, "partitions choose new leaders", "partition chooses a new leader", commas=True
+    )
 
 
 def _describe_degraded(status: ClusterStatus) -> str:
@@ -393,7 +390,7 @@ def _describe_degraded(status: ClusterStatus) -> str:
         return ""
     up, members = min(short)
     least = "" if len(set(short)) == 1 else "at least "
-    served = pluralize(len(short), "partition is served", "partitions are served")
+    served = counted(len(short), "partitions are served", "partition is served", commas=True)
     return f"{served} by {least}{up} of {members} replicas"
 
 
@@ -402,9 +399,9 @@ def _summarize_all_reachable(status: ClusterStatus) -> HealthSummary:
     # Take the most common count, since a moving partition has an extra replica.
     replicas = mode(len(group.replicas) for group in status.partitions)
     shape = (
-        f"{pluralize(nodes, 'node serves', 'nodes serve')}"
-        f" {pluralize(partitions, 'partition', 'partitions')},"
-        f" {pluralize(replicas, 'replica', 'replicas')} of each."
+        f"{counted(nodes, 'nodes serve', 'node serves', commas=True)}"
+        f" {counted(partitions, 'partitions', commas=True)},"
+        f" {counted(replicas, 'replicas', commas=True)} of each."
     )
     troubles = [
         *_overload_warnings(status),
@@ -498,11 +495,11 @@ def _underreplication_warnings(status: ClusterStatus) -> Iterator[str]:
     if status.shape is None or not (short := status.underreplicated):
         return
     wanted = status.shape.replication_factor
-    have = pluralize(len(short), "partition has", "partitions have")
+    have = counted(len(short), "partitions have", "partition has", commas=True)
     since = "since the recovery" if status.is_recovered else "so far"
     yield f"{have} fewer than {wanted} replicas {since}"
     if (missing := wanted - len(status.nodes)) > 0:
-        yield f"Take a backup, and add {pluralize(missing, 'node', 'nodes')} with --join."
+        yield f"Take a backup, and add {counted(missing, 'nodes', commas=True)} with --join."
 
 
 def _notices(status: ClusterStatus) -> Iterator[tuple[str, str]]:

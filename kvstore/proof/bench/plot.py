@@ -6,9 +6,9 @@ import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
-from xml.sax.saxutils import escape
 
 from kvstore.proof.bench.outcome import LatencyHistogram, LoadResult
+from kvstore.proof.report.markup import svg_line, svg_text
 
 WIDTH: Final = 760
 HEIGHT: Final = 640
@@ -45,8 +45,8 @@ def plot(title: str, note: str, outcome: LoadResult) -> str:
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}"'
         ' font-family="sans-serif" font-size="12" fill="#222">',
         f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#fff"/>',
-        _text(_LEFT, 24, title, size=16),
-        _text(_LEFT, 42, note),
+        svg_text(_LEFT, 24, title, size=16),
+        svg_text(_LEFT, 42, note),
         *_latency_panel(outcome),
         *_throughput_panel(outcome.timeline()),
         "</svg>",
@@ -79,7 +79,7 @@ def _latency_panel(outcome: LoadResult) -> Iterable[str]:
     longest = max((each.max_ns for each in measured.values()), default=10_000_000)
     high = max(math.ceil(math.log10(max(1, longest))), low + 1)
     yield _frame(panel)
-    yield _text(_LEFT, panel.top - 8, "latency in ms, by percentile")
+    yield svg_text(_LEFT, panel.top - 8, "latency in ms, by percentile")
     for decade in range(low, high + 1):
         share = (decade - low) / (high - low)
         yield _horizontal_grid_line(panel, share, f"{10.0 ** (decade - 6):g}")
@@ -96,8 +96,8 @@ def _latency_panel(outcome: LoadResult) -> Iterable[str]:
             for by, latency_ns in percentiles(histogram)
         ]
         colour = _COLOURS[position % len(_COLOURS)]
-        yield _line(points, colour)
-        yield _text(_LEFT + 10 + 120 * position, panel.bottom + 42, kind.value, colour=colour)
+        yield svg_line(points, colour)
+        yield svg_text(_LEFT + 10 + 120 * position, panel.bottom + 42, kind.value, colour=colour)
 
 
 def _throughput_panel(timeline: Sequence[int]) -> Iterable[str]:
@@ -107,7 +107,7 @@ def _throughput_panel(timeline: Sequence[int]) -> Iterable[str]:
     step = next(each for each in (step / 5, step / 2, step, 2 * step) if most / each <= 6)
     high = step * math.ceil(most / step)
     yield _frame(panel)
-    yield _text(_LEFT, panel.top - 8, "operations per second, over time in seconds")
+    yield svg_text(_LEFT, panel.top - 8, "operations per second, over time in seconds")
     for line in range(round(high / step) + 1):
         yield _horizontal_grid_line(panel, line * step / high, f"{line * step:,.0f}")
     seconds = len(timeline)
@@ -118,7 +118,7 @@ def _throughput_panel(timeline: Sequence[int]) -> Iterable[str]:
         (panel.x((second + 0.5) / seconds), panel.y(count / high))
         for second, count in enumerate(timeline)
     ]
-    yield _line(points, _COLOURS[0])
+    yield svg_line(points, _COLOURS[0])
     for x, y in points if seconds <= 120 else ():
         yield f'<circle cx="{x:.1f}" cy="{y:.1f}" r="2" fill="{_COLOURS[0]}"/>'
 
@@ -132,8 +132,9 @@ def _frame(panel: _Panel) -> str:
 
 def _horizontal_grid_line(panel: _Panel, share: float, label: str) -> str:
     y = panel.y(share)
-    return f'<line x1="{_LEFT}" x2="{_RIGHT}" y1="{y:.1f}" y2="{y:.1f}" stroke="#ddd"/>\n' + _text(
-        _LEFT - 6, y + 4, label, anchor="end"
+    return (
+        f'<line x1="{_LEFT}" x2="{_RIGHT}" y1="{y:.1f}" y2="{y:.1f}" stroke="#ddd"/>\n'
+        + svg_text(_LEFT - 6, y + 4, label, anchor="end")
     )
 
 
@@ -141,19 +142,5 @@ def _vertical_grid_line(panel: _Panel, share: float, label: str) -> str:
     x = panel.x(share)
     return (
         f'<line x1="{x:.1f}" x2="{x:.1f}" y1="{panel.top}" y2="{panel.bottom}" stroke="#ddd"/>\n'
-        + _text(x, panel.bottom + 18, label, anchor="middle")
-    )
-
-
-def _line(points: Iterable[tuple[float, float]], colour: str) -> str:
-    text = " ".join(f"{x:.1f},{y:.1f}" for x, y in points)
-    return f'<polyline points="{text}" fill="none" stroke="{colour}" stroke-width="1.5"/>'
-
-
-def _text(
-    x: float, y: float, text: str, *, size: int = 12, anchor: str = "start", colour: str = "#222"
-) -> str:
-    return (
-        f'<text x="{x:.1f}" y="{y:.1f}" font-size="{size}" text-anchor="{anchor}"'
-        f' fill="{colour}">{escape(text)}</text>'
+        + svg_text(x, panel.bottom + 18, label, anchor="middle")
     )

@@ -83,11 +83,6 @@ def truncate(text: str, length_max: int = _TEXT_MAX) -> str:
     return text if len(text) <= length_max else text[: length_max - 1] + "…"
 
 
-def format_count(number: int, noun: str) -> str:
-    """Formats a count with its noun, such as "1 fault" or "2,000 faults"."""
-    return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
-
-
 def format_duration(seconds: float) -> str:
     """Formats a duration, such as "45 s" or "3 min 20 s"."""
     if seconds < 120:
@@ -108,3 +103,16 @@ def format_ms(value: float | None) -> str:
 def format_seconds(value_ms: float | None) -> str:
     """Formats milliseconds as seconds, such as "0.75 s"."""
     return "unknown" if value_ms is None else f"{value_ms / 1000:.2f} s"
+
+
+def svg_text(
+    x: float, y: float, text: str, *, size: int = 12, anchor: str = "start", colour: str = "#222"
+) -> str:
+    """Returns a label for a drawing that has no style sheet."""
+    return tag("text", escaped(text), x=x, y=y, font_size=size, text_anchor=anchor, fill=colour)
+
+
+def svg_line(points: Iterable[tuple[float, float]], colour: str, width: float = 1.5) -> str:
+    """Returns a line through `points` for a drawing that has no style sheet."""
+    text = " ".join(f"{x:.1f},{y:.1f}" for x, y in points)
+    return tag("polyline", points=text, fill="none", stroke=colour, stroke_width=width)

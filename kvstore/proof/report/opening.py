@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kvstore.codec.text import to_cell
+from kvstore.codec.text import counted, to_cell
 from kvstore.proof.judge.finding import TABLE_HEADER, Finding, operation_rows
 from kvstore.proof.judge.judgement import Judgement, Verdict
 from kvstore.proof.report.figures import ReportData
 from kvstore.proof.report.markup import (
     escaped,
-    format_count,
     format_duration,
     format_ms,
     format_seconds,
@@ -40,12 +39,12 @@ def render_header(data: ReportData) -> str:
     run, judgement = data.run, data.judgement
     verdict = judgement.verdict
     kinds = sorted({fault.kind for fault in data.events.faults})
-    through = f"{format_count(len(data.events.faults), 'fault')}"
+    through = f"{counted(len(data.events.faults), 'faults', commas=True)}"
     if kinds:
         through += f" ({truncate(', '.join(kinds))})"
     done = (
-        f"{format_count(judgement.operations, 'operation')} of"
-        f" {format_count(run.clients, 'client')} on {format_count(len(run.nodes), 'node')} in"
+        f"{counted(judgement.operations, 'operations', commas=True)} of"
+        f" {counted(run.clients, 'clients', commas=True)} on {counted(len(run.nodes), 'nodes', commas=True)} in"
         f" {format_duration(run.length_s)}, through {through}."
     )
     versions = data.events.describe_versions()
@@ -80,7 +79,7 @@ def _explain_verdict(judgement: Judgement) -> str:
         case Verdict.FINE:
             return "A valid order explains every response that the clients got."
         case Verdict.VIOLATION:
-            shown = format_count(judgement.violations, "violation")
+            shown = counted(judgement.violations, "violations", commas=True)
             return f"{shown} found; the evidence is below."
         case Verdict.TROUBLE:
             return "No response was wrong, but a cluster that fails may have lost data."
@@ -119,7 +118,10 @@ def _render_key_figures(data: ReportData) -> str:
     if summary.faults:
         longest_ms, text = summary.recovery.worst_ms, "at a fault or its repair"
         if unrecovered := summary.recovery.unrecovered:
-            longest_ms, text = None, f"no recovery seen from {format_count(unrecovered, 'fault')}"
+            longest_ms, text = (
+                None,
+                f"no recovery seen from {counted(unrecovered, 'faults', commas=True)}",
+            )
         elif not data.run.read_back:
             longest_ms, text = None, "the cluster was not seen to serve at the end"
         figures.append(("longest write outage", format_seconds(longest_ms), text))
@@ -155,7 +157,9 @@ def render_counterexamples(judgement: Judgement) -> str:
         parts.append(_render_counterexample(number, finding))
     if judgement.violations > len(shown):
         more = judgement.violations - len(shown)
-        parts.append(tag("p", escaped(f"{format_count(more, 'violation')} more."), class_="soft"))
+        parts.append(
+            tag("p", escaped(f"{counted(more, 'violations', commas=True)} more."), class_="soft")
+        )
     return tag("section", *parts, id="counterexample")
 
 
@@ -177,7 +181,9 @@ def _render_counterexample(number: int, finding: Finding) -> str:
         more = len(finding.operations) - len(rows)
         if more > 0:
             parts.append(
-                tag("p", escaped(f"{format_count(more, 'operation')} more."), class_="soft")
+                tag(
+                    "p", escaped(f"{counted(more, 'operations', commas=True)} more."), class_="soft"
+                )
             )
     parts.extend([tag("p", escaped(truncate(reason))) for reason in finding.reasons])
     return tag("div", *parts, class_="finding")

@@ -17,10 +17,10 @@ from dataclasses import replace
 from itertools import takewhile
 from typing import Final
 
+from kvstore.codec.text import counted
 from kvstore.proof.judge.durability import GUARANTEE_OF_WRITE, WriteCounts
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judgement import Guarantee, GuaranteeResult, Judgement, Undecided, Verdict
-from kvstore.proof.report.markup import format_count
 from kvstore.proof.report.run import MissedCheckEvent, RunEvents, RunInfo
 
 _CHECKED_BY_WORKLOAD: Final = {"lifetime": Guarantee.EXPIRY, "coordination": Guarantee.COORDINATION}
@@ -120,6 +120,6 @@ def describe_durability(judgement: Judgement, run: RunInfo, writes: WriteCounts)
         return "not confirmed, because the run did not pass"
     if not writes.checked:
         return "not checked, because no write without a TTL was read back"
-    checked = format_count(writes.checked, "acknowledged write")
+    checked = counted(writes.checked, "acknowledged writes", commas=True)
     unread = f"; {writes.unread:,} more not checked" if writes.unread else ""
     return f"{checked} checked for loss, none lost{unread}"
