@@ -17,6 +17,14 @@ from kvstore.local.processes import ProcessState, spawn, wait_until
 
 _SHELL: Final = "/bin/sh"
 _WAIT_AND_RUN: Final = 'trap "" HUP INT TERM; read -r line || exec "$@"'
+"""The watchdog's script. Descriptor 0 is the reading end of the pipe, and "$@" is the Python
+command. `read` fails at the end of the pipe. The signals that end the owner are ignored."""
+_WAIT_AND_RUN_DETACHED: Final = f"exec 3<&0; ({_WAIT_AND_RUN}) <&3 &"
+"""Runs the watchdog in the background, and exits. A shell gives a background job /dev/null as its
+descriptor 0, so the pipe reaches the job through descriptor 3."""
+_RUN_AND_DISMISS: Final = 'trap "" PIPE; "$@" </dev/null; echo >&0; exit {code:d}'
+"""The script that replaces the owner. Here descriptor 0 is the writing end of the pipe, which the
+command must not inherit. `echo` dismisses the watchdog, and may find that it has ended."""
 _DELETE_CLUSTER: Final = (
     "import sys; from kvstore.local import LocalCluster;"
     " cluster = LocalCluster.attach(sys.argv[1]); cluster.kill_all();"
@@ -33,7 +41,7 @@ class Watchdog:
 
     def __init__(self, program: str, argument: str, *, detached: bool = False) -> None:
         self._arguments = ("kvstore-watchdog", sys.executable, "-P", "-c", program, argument)
-        self._script = f"exec 3<&0; ({_WAIT_AND_RUN}) <&3 &" if detached else _WAIT_AND_RUN
+        self._script = _WAIT_AND_RUN_DETACHED if detached else _WAIT_AND_RUN
 
     def __enter__(self) -> Self:
         self._owner_pid, self._environment = os.getpid(), dict(os.environ)
@@ -59,8 +67,8 @@ class Watchdog:
         """
         for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.SIG_IGN)
-        os.dup2(self._writing, 0)
-        script = f'trap "" PIPE; "$@" </dev/null; echo >&0; exit {code:d}'
+        os.dup2(self._writing, 0)  # unlike the original, the duplicate stays open across exec
+        script = _RUN_AND_DISMISS.format(code=code)
         os.execve(_SHELL, [_SHELL, "-c", script, *self._arguments], self._environment)  # noqa: S606 - our own script
 
 

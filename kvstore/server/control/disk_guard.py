@@ -16,6 +16,7 @@ import structlog
 
 from kvstore.cluster.fitness.stuck_disk import DiskState, DiskTimeout, DiskWatch
 from kvstore.server.commitlog.commit_log import CommitLog
+from kvstore.server.commitlog.segment_store import DELETED
 from kvstore.server.replica.host import Host
 from kvstore.server.replica.space import Space
 from kvstore.system.environment import Worker
@@ -104,6 +105,7 @@ class DiskGuard:
         self._watch.tick(host.parts.pipeline.write_in_flight)
         is_stall = host.parts.applies.is_stalled and not host.parts.pipeline.is_refused
         host.space.record_refusal(self._refused_by(), self._log.shortage, is_stall=is_stall)
+        host.space.is_log_deleted = DELETED in self._log.shortage
         if host.ticks % _MEASURE_TICKS == 0 and not self._is_measuring:
             self._is_measuring = True
             self._log_worker.submit(self._measure, self._on_measured)

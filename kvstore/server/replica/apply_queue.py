@@ -220,7 +220,7 @@ class ApplyQueue:
         the engine has refused a write, it does nothing until a retry succeeds. `write_in_flight` is
         the sequence number of the log write in progress, if any.
         """
-        self._budget.begin_round()
+        self._budget.renew()
         if self.refused_ticks:
             return
         if self.is_behind:

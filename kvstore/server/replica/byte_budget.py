@@ -39,8 +39,8 @@ class ByteBudget:
             self._pause_rounds = PAUSE_ROUNDS
             self._schedule_round()
 
-    def begin_round(self) -> None:
-        """Renews the budget at the start of a round.
+    def renew(self) -> None:
+        """Renews the budget. Call this once per round, before the work that it bounds.
 
         If the budget was exhausted, it is renewed only after PAUSE_ROUNDS more rounds, so that
         other work can run in between.

@@ -89,11 +89,12 @@ class Rounds(HostPart):
         self._outbox.send()
         was_behind = self.applies.is_behind
         self.applies.run(self.pipeline.write_in_flight)
-        self.parts.read_budget.begin_round()
+        self.parts.read_budget.renew()
         self._serve_all(dirty.values())
         if self._merged_scans.unapplied:
             self._merged_scans.serve_applied()
-        self.parts.range_reads.begin_turn()
+        # Range reads come last, because they may use up their time and would delay other reads.
+        self.parts.range_reads.run_deferred()
         if was_behind:
             # Entries left over from earlier rounds may belong to groups that are not in `dirty`.
             self._schedule_ready_reads()

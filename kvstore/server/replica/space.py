@@ -21,7 +21,6 @@ from __future__ import annotations
 from enum import IntEnum, unique
 
 from kvstore.cluster.errors import NO_INODES, SHORT_OF_SPACE, TAKES_NO_WRITES
-from kvstore.server.commitlog.segment_store import DELETED
 from kvstore.server.replica.deletes import ReadRecords, frees_space
 
 
@@ -52,6 +51,8 @@ class SpaceMonitor:
         self.free_bytes: int | None = None
         """The last measurement; None before the first."""
         self.lacks_inodes = False
+        self.is_log_deleted = False
+        """Whether the commit log could not create a segment, because its directory is gone."""
         self.missing_file = ""
         """A file of the node that another program has deleted; empty if there is none."""
         self.space = Space.ENOUGH
@@ -104,7 +105,7 @@ class SpaceMonitor:
     @property
     def has_lost_files(self) -> bool:
         """Whether a measurement or the commit log has found that files were deleted."""
-        return bool(self.missing_file) or DELETED in self._shortage
+        return bool(self.missing_file) or self.is_log_deleted
 
     @property
     def spare_bytes(self) -> int:

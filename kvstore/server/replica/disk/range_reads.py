@@ -47,8 +47,8 @@ class RangeReads(HostPart):
         self._waiting.append(read)
         self._schedule_round()
 
-    def begin_turn(self) -> None:
-        """Renews the time and runs waiting reads. Call this once per round.
+    def run_deferred(self) -> None:
+        """Renews the time and runs waiting reads. Call this once per round, after other reads.
 
         After waiting reads have used up the time, some rounds leave it to other work.
         """
