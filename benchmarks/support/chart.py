@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from math import ceil
 from statistics import median
 from typing import Final
@@ -13,6 +14,7 @@ from kvstore.proof.report.markup import svg_line, svg_text
 
 FIVE_REPLICAS: Final = "kvstore, 5 replicas"
 _COLORS: Final = {"kvstore": "#1f6fb4", FIVE_REPLICAS: "#222", "etcd": "#d1661f"}
+_text: Final = partial(svg_text, size=13)
 _WIDTH: Final = 880
 _TOP: Final = 62
 _BOTTOM: Final = 232
@@ -42,7 +44,7 @@ def image(note: str, panels: Sequence[Panel]) -> str:
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {height}"'
         ' font-family="sans-serif" font-size="13">',
         f'<rect width="{_WIDTH}" height="{height}" fill="#fff"/>',
-        svg_text(12, 22, note),
+        _text(12, 22, note),
         *_legend(panels),
     ]
     width = _WIDTH // len(panels)
@@ -56,7 +58,7 @@ def _legend(panels: Sequence[Panel]) -> Iterator[str]:
     for store, color in reversed(_COLORS.items()):
         if any(store in each.lines for each in panels):
             left -= 7 * len(store) + 30  # about 7 pixels for a letter
-            yield svg_text(left, 22, f"● {store}", colour=color)
+            yield _text(left, 22, f"● {store}", colour=color)
 
 
 def _panel(left: int, right: int, panel: Panel) -> Iterator[str]:
@@ -69,20 +71,20 @@ def _panel(left: int, right: int, panel: Panel) -> Iterator[str]:
     def y(value: float) -> float:
         return _BOTTOM - (_BOTTOM - _TOP) * value / top
 
-    yield svg_text(middle, _TOP - 12, panel.title, anchor="middle")
-    yield svg_text(middle, _BOTTOM + 34, panel.x_label, anchor="middle")
+    yield _text(middle, _TOP - 12, panel.title, anchor="middle")
+    yield _text(middle, _BOTTOM + 34, panel.x_label, anchor="middle")
     for row, (store, caption) in enumerate(panel.captions.items(), 1):
-        yield svg_text(
+        yield _text(
             middle,
             _BOTTOM + 34 + row * _CAPTION_HEIGHT,
             caption,
             anchor="middle",
             colour=_COLORS[store],
         )
-    yield from (svg_text(x(tick), _BOTTOM + 17, str(tick), anchor="middle") for tick in ticks)
+    yield from (_text(x(tick), _BOTTOM + 17, str(tick), anchor="middle") for tick in ticks)
     for value in (0, top / 2, top):
         yield svg_line([(left, y(value)), (right, y(value))], "#ddd", 1)
-        yield svg_text(left - 5, y(value) + 4, format(value, panel.y_format), anchor="end")
+        yield _text(left - 5, y(value) + 4, format(value, panel.y_format), anchor="end")
     for store, series in panel.lines.items():
         color = _COLORS[store]
         points = [(x(at), y(median(runs))) for at, runs in series.items()]

@@ -2,5 +2,6 @@
 
 An *archive* is the directory of a continuous backup. Read `names` and `timeline` first. `recorder`
 writes an archive, `retention` deletes its old files, and `rebuild` turns one of its times into an
-ordinary backup file. `replace` puts a prefix of a running cluster back to such a file.
+ordinary backup file. `restore` loads such a file into an empty cluster, and `replace` puts a
+prefix of a running cluster back to one.
 """

@@ -4,25 +4,15 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import AsyncGenerator, Iterable, Iterator
-from contextlib import aclosing, contextmanager
-from typing import Final, NamedTuple
+from contextlib import contextmanager
+from typing import Final
 
 from kvstore import AsyncClient
 from kvstore.codec.record import Record, decode_record
-from kvstore.datatools.bulk.pairs import merge_by_key
+from kvstore.datatools.bulk.pairs import KeyPair, diff
 from kvstore.datatools.bulk.scratch import scratch_database
 
 _SCHEMA: Final = "CREATE TABLE records (key BLOB PRIMARY KEY, record BLOB)"
-
-
-class KeyPair(NamedTuple):
-    """A key with its records on both sides. At most one of them is None."""
-
-    key: bytes
-    saved: Record | None
-    """The record in the backup, whose `expiry_ms` is the TTL that remained."""
-    current: Record | None
-    """The record in the cluster."""
 
 
 class BackupTable:
@@ -44,13 +34,9 @@ class BackupTable:
         row = self._database.execute("SELECT record FROM records WHERE key = ?", (key,)).fetchone()
         return None if row is None else decode_record(row[0])
 
-    async def pairs(self, client: AsyncClient, prefix: bytes) -> AsyncGenerator[KeyPair, None]:
+    def pairs(self, client: AsyncClient, prefix: bytes) -> AsyncGenerator[KeyPair, None]:
         """Yields, in order, each key that is in the table, or in the cluster under `prefix`."""
-        async with aclosing(
-            merge_by_key(self._sorted(), client.scan_records(prefix=prefix))
-        ) as found:
-            async for key, saved, current in found:
-                yield KeyPair(key, saved and saved[1], current and current[1])
+        return diff(self._sorted(), client.scan_records(prefix=prefix))
 
     async def _sorted(self) -> AsyncGenerator[tuple[bytes, Record], None]:
         for each in self.records():

@@ -6,19 +6,18 @@ A key may differ only because the mirror lags, so it is reread for a while befor
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore import AsyncClient
-from kvstore.datatools.bulk.pairs import difference, merge_by_key
+from kvstore.datatools.bulk.pairs import KeyPair, Tally, diff, difference
 from kvstore.datatools.bulk.rows import is_state_key
 from kvstore.datatools.mirror.sides import label_errors, labelled, require_distinct
 
 DIFFERENCES_MAX: Final = 10_000
 """The most differing keys that are remembered and read again."""
-_EXAMPLES_MAX: Final = 5
 _REREAD_BATCH_KEYS: Final = 100
 _REREAD_INTERVAL_S: Final = 0.1
 
@@ -50,15 +49,13 @@ async def compare(
     """
     await require_distinct(source, target)
     result = MirrorComparison()
-    originals = labelled("source", source.scan_records(prefix=prefix))
-    copies = labelled("target", target.scan_records(prefix=prefix))
-    async with aclosing(merge_by_key(originals, copies)) as pairs:
+    async with aclosing(_pairs(source, target, prefix)) as pairs:
         async for key, original, copy in pairs:
             if is_state_key(key):
                 continue
             result.keys += original is not None
             progress(result.keys)
-            if how := difference(original and original[1], copy and copy[1]):
+            if how := difference(original, copy):
                 if len(result.differences) < DIFFERENCES_MAX:
                     result.differences[key] = how
                 else:
@@ -71,33 +68,27 @@ async def compare(
     return result
 
 
-@dataclass(slots=True)
-class KeySample:
-    """A number of keys, and the first few of them."""
-
-    count: int = 0
-    examples: list[bytes] = field(default_factory=list)
-
-
 async def plan_overwrite(
     source: AsyncClient, target: AsyncClient, prefix: bytes, progress: Callable[[], None]
-) -> tuple[KeySample, KeySample]:
-    """Returns the target's keys that a full copy would now delete, and those it would replace."""
-    deleted, replaced = KeySample(), KeySample()
+) -> Tally:
+    """Returns what a full copy would now do to the keys that the target has."""
+    plan = Tally()
     with label_errors("target"):
         if not [key async for key in target.scan_keys(prefix=prefix, limit=1)]:
-            return deleted, replaced
-    originals = labelled("source", source.scan_records(prefix=prefix))
-    copies = labelled("target", target.scan_records(prefix=prefix))
-    async with aclosing(merge_by_key(originals, copies)) as pairs:
-        async for key, original, copy in pairs:
+            return plan
+    async with aclosing(_pairs(source, target, prefix)) as pairs:
+        async for pair in pairs:
             progress()
-            if copy and not is_state_key(key) and difference(original and original[1], copy[1]):
-                sample = replaced if original else deleted
-                sample.count += 1
-                if sample.count <= _EXAMPLES_MAX:
-                    sample.examples.append(key)
-    return deleted, replaced
+            if pair.current is not None and not is_state_key(pair.key):
+                plan.add(pair.key, pair.effect)
+    return plan
+
+
+def _pairs(
+    source: AsyncClient, target: AsyncClient, prefix: bytes
+) -> AsyncGenerator[KeyPair, None]:
+    originals = labelled("source", source.scan_records(prefix=prefix))
+    return diff(originals, labelled("target", target.scan_records(prefix=prefix)))
 
 
 async def _still_different(

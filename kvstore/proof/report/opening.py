@@ -44,7 +44,8 @@ def render_header(data: ReportData) -> str:
         through += f" ({truncate(', '.join(kinds))})"
     done = (
         f"{counted(judgement.operations, 'operations', commas=True)} of"
-        f" {counted(run.clients, 'clients', commas=True)} on {counted(len(run.nodes), 'nodes', commas=True)} in"
+        f" {counted(run.clients, 'clients', commas=True)}"
+        f" on {counted(len(run.nodes), 'nodes', commas=True)} in"
         f" {format_duration(run.length_s)}, through {through}."
     )
     versions = data.events.describe_versions()

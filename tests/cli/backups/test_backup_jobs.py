@@ -15,21 +15,27 @@ from kvstore import AsyncClient
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupWriter
 from kvstore.cli.backups.backup_jobs import write_backup
-from kvstore.cli.backups.restore_jobs import (
+from kvstore.cluster.partition.map import ClusterSettings
+from kvstore.codec.record import decode_record
+from kvstore.datatools.archive.restore import (
     backup_rows,
     check_backup,
     chunks_present,
+    differs_only_by_expiry,
     require_empty_cluster,
     summarize_cluster,
 )
-from kvstore.cli.backups.restore_verify import differs_only_by_expiry
-from kvstore.cluster.partition.map import ClusterSettings
-from kvstore.codec.record import decode_record
 from kvstore.datatools.files.importer import Importer
 from kvstore.errors import CorruptionError, InvalidArgument, Unavailable
 from tests.client.fake_cluster import FakeCluster, running
 
 Data = dict[bytes, bytes]
+GATEWAY_STATE = b"redis/{channels}/\xffKV\x00notify-keyspace-events/x"
+"""A key that a restore leaves out."""
+
+
+def no_progress(_position: int, _records: int) -> None:
+    pass
 
 
 def client_of(cluster: FakeCluster) -> AsyncClient:
@@ -49,7 +55,7 @@ async def back_up(cluster: FakeCluster, path: Path) -> None:
 
 async def restore(cluster: FakeCluster, path: Path, present: frozenset[bytes] = frozenset()) -> int:
     async with client_of(cluster) as kv:
-        footer = check_backup(path)[0].footer
+        footer = check_backup(path, no_progress)[0].footer
         with BackupReader.open(path) as reader:
             importer = Importer(backup_rows(reader, present, footer), lambda _done: None)
             await importer.run(kv)
@@ -58,7 +64,7 @@ async def restore(cluster: FakeCluster, path: Path, present: frozenset[bytes] = 
 
 async def present(cluster: FakeCluster, path: Path) -> frozenset[bytes]:
     async with client_of(cluster) as kv:
-        return await chunks_present(kv, path)
+        return await chunks_present(kv, path, no_progress)
 
 
 @settings(max_examples=12)
@@ -77,7 +83,10 @@ async def test_a_restore_brings_back_the_data_whatever_the_number_of_partitions(
         await restore(target, path)
         assert target.data == data
         async with client_of(target) as kv:
-            found, (_reader, written) = await summarize_cluster(kv), check_backup(path)
+            found, (_reader, written) = (
+                await summarize_cluster(kv, no_progress),
+                check_backup(path, no_progress),
+            )
             assert (found.records, found.hash) == (written.records, written.hash)
 
 
@@ -88,7 +97,7 @@ async def test_each_section_keeps_revisions_and_the_restore_gives_new_ones(
         for value in (b"1", b"2", b"3"):
             await put_all(source, {b"key": value})
         await back_up(source, tmp_path / "a")
-        reader, _contents = check_backup(tmp_path / "a")
+        reader, _contents = check_backup(tmp_path / "a", no_progress)
         assert [section.start.revision for section in reader.footer.sections] == [3]
         await restore(target, tmp_path / "a")
         record = decode_record(target.partitions[0].data[b"key"])
@@ -106,15 +115,15 @@ async def test_verification_tolerates_keys_that_expired_since_the_backup(tmp_pat
         for partition in target.partitions:
             partition.clock_ms += 10_000_000_000
             partition.expire()
-        _reader, in_file = check_backup(path)
+        _reader, in_file = check_backup(path, no_progress)
         async with client_of(target) as kv:
-            left = await summarize_cluster(kv)
+            left = await summarize_cluster(kv, no_progress)
             assert (left.records, in_file.records) == (20, 29)
             assert left.matches_after_expiry(in_file)
             await kv.put("key-0003", b"other")
-            assert not (await summarize_cluster(kv)).matches_after_expiry(in_file)
+            assert not (await summarize_cluster(kv, no_progress)).matches_after_expiry(in_file)
             await kv.delete("key-0003")
-            assert not (await summarize_cluster(kv)).matches_after_expiry(in_file)
+            assert not (await summarize_cluster(kv, no_progress)).matches_after_expiry(in_file)
 
 
 @pytest.mark.parametrize(
@@ -125,15 +134,18 @@ async def test_verification_tolerates_keys_that_expired_since_the_backup(tmp_pat
         ({"long": None}, False),
         ({"long": b"other"}, False),
         ({"short": None, "foreign": b"x"}, False),
+        ({GATEWAY_STATE: None}, True),
+        ({GATEWAY_STATE: None, "foreign": b"x"}, False),
     ],
 )
 async def test_verification_compares_the_keys_with_a_ttl(
-    tmp_path: Path, changes: dict[str, bytes | None], is_same: bool
+    tmp_path: Path, changes: dict[str | bytes, bytes | None], is_same: bool
 ) -> None:
     path = tmp_path / "a"
     async with running(1, 2) as cluster, client_of(cluster) as kv:
         await kv.put("short", b"x", ttl=600)
         await kv.put("long", b"x", ttl=86_400)
+        await kv.put(GATEWAY_STATE, b"x", ttl=86_400)
         await back_up(cluster, path)
         for key, value in changes.items():
             await (kv.delete(key) if value is None else kv.put(key, value, ttl=600))
@@ -221,10 +233,10 @@ async def test_the_size_limits_of_the_cluster_are_checked_before_anything_is_wri
         await back_up(cluster, path)
     limits = ClusterSettings(1, 1, key_bytes_max, value_bytes_max)
     if refusal is None:
-        check_backup(path, limits)
+        check_backup(path, no_progress, limits)
     else:
         with pytest.raises(InvalidArgument, match=refusal):
-            check_backup(path, limits)
+            check_backup(path, no_progress, limits)
 
 
 async def test_corruption_found_during_a_restore_aborts_it(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kvstore.datatools.bulk.pairs import Effect
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror import compare, updates
 from tests.datatools.mirror.sites import Sites, numbered
@@ -24,10 +25,9 @@ def sites(sites: Sites) -> Sites:
 
 def test_the_plan_of_an_overwrite_counts_what_the_target_loses(sites: Sites) -> None:
     sites.run(sites.kv.b.put(b"p/" + STATE_KEY_SUFFIX, b"{}"))
-    plan = compare.plan_overwrite(sites.kv.a, sites.kv.b, b"p/", lambda: None)
-    deleted, replaced = sites.run(plan)
-    assert (deleted.count, deleted.examples) == (len(EXTRA), list(EXTRA)[:5])
-    assert (replaced.count, replaced.examples) == (len(CHANGED), list(CHANGED)[:5])
+    plan = sites.run(compare.plan_overwrite(sites.kv.a, sites.kv.b, b"p/", lambda: None))
+    for effect, keys in ((Effect.DELETE, EXTRA), (Effect.OVERWRITE, CHANGED)):
+        assert (plan.counts[effect], plan.examples[effect]) == (len(keys), list(keys)[:5])
 
 
 @pytest.mark.parametrize("listed", [5, 100])
