@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import secrets
 import time
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from pathlib import Path
 from typing import Final
 
@@ -141,9 +140,10 @@ def new_token() -> str:
 
 def _read_text(file: Path) -> str:
     """Reads a text file in UTF-8, or in the UTF-16 that Windows PowerShell writes."""
-    data = read_small_file(file)
-    is_wide = data.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
-    return data.decode("utf-16" if is_wide else "utf-8-sig")
+    import webencodings  # noqa: PLC0415 - most programs read no token file
+
+    text: str = webencodings.decode(read_small_file(file), "utf-8", "strict")[0]
+    return text
 
 
 def _token_headers(text: str) -> Headers:

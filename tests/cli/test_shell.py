@@ -32,10 +32,10 @@ Shell = Callable[..., Finished]
 
 @pytest.fixture
 def shell(kvstore: Command, monkeypatch: pytest.MonkeyPatch) -> Shell:
-    """Pipes lines into a shell that is connected to the fake cluster."""
+    """Pipes lines, or bytes as they are, into a shell that is connected to the fake cluster."""
 
     def run(*lines: str | bytes, options: tuple[str, ...] = ()) -> Finished:
-        data = b"".join((x.encode() if isinstance(x, str) else x) + b"\n" for x in lines)
+        data = b"".join(x.encode() + b"\n" if isinstance(x, str) else x for x in lines)
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
         return kvstore("shell", *options)
 
@@ -63,6 +63,16 @@ def test_a_script_may_have_windows_encodings_and_line_endings(shell: Shell) -> N
     assert shell("\ufeffput a 1\r", "get a\r").out.splitlines()[-1] == b"1"
     finished = shell("put ä 2\r\nget ä\r\n# end".encode("utf-16"))
     assert (finished.out.splitlines()[-1], finished.err) == (b"2", "")
+
+
+def test_a_script_keeps_bytes_that_are_not_text(shell: Shell) -> None:
+    assert shell(b"put a \xe4\xff\n\xef\xbb\xbfget a").out.splitlines()[-1] == b"\xe4\xff"
+
+
+def test_a_line_of_damaged_utf_16_is_not_run(shell: Shell) -> None:
+    finished = shell("put a 12".encode("utf-16")[:-1])
+    assert (finished.code, finished.out) == (2, b"")
+    assert "not UTF-16" in error_line(finished)
 
 
 @pytest.mark.parametrize(
@@ -117,7 +127,7 @@ def test_shared_options_apply_to_all_commands_and_can_be_overridden(shell: Shell
 
 
 def test_arbitrary_bytes_round_trip(shell: Shell, background: BackgroundCluster) -> None:
-    finished = shell(b"put k\xff 'gr\xc3\xbc\xc3\x9fe\xfe'", b"get k\xff")
+    finished = shell(b"put k\xff 'gr\xc3\xbc\xc3\x9fe\xfe'\nget k\xff")
     assert finished.out.splitlines()[1] == b"gr\xc3\xbc\xc3\x9fe\xfe"
     assert background.cluster.data == {b"k\xff": b"gr\xc3\xbc\xc3\x9fe\xfe"}
 
