@@ -28,11 +28,6 @@ RESERVED: Final = (SHARD, EVENTS, SETTING)
 NOTIFICATION_START: Final = b"__key"
 """How the names of the channels begin on which subscribers get notifications."""
 _NUMBERS: Final = {b"%d" % each: each for each in range(DATABASES)}
-_HEADS: Final = {
-    b"__key%b@%d__:" % (kind, each): each
-    for kind in (b"space", b"event")
-    for each in range(DATABASES)
-}
 _NOTIFICATION: Final = re.compile(rb"__key(space|event)@(%b)__:(.*)" % b"|".join(_NUMBERS), re.S)
 
 
