@@ -47,7 +47,7 @@ def test_a_command_finds_the_advice_for_a_local_cluster_without_the_default_port
 ):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr("kvstore.cli.options.DEFAULT_ENDPOINTS", "127.0.0.1:1")
-    monkeypatch.setattr("kvstore.cli.options.substitutes_for", lambda *_: {})
+    monkeypatch.setattr("kvstore.local.substitutes.substitutes_for", lambda *_: {})
     default_folder().mkdir(parents=True)
     write_state(default_folder(), state_with((2, 3)))
     said = error_line(command("count", "--timeout", "0.1"))
