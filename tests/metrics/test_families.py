@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.cluster.ids import member_of
 from kvstore.server.metrics.catalogue import FAMILIES
-from kvstore.server.metrics.families import MetricFamily
+from kvstore.server.metrics.families import MetricFamily, gauge
 from kvstore.system.exposition import MetricKind, metric_lines
 from kvstore.system.histogram import BOUNDS_S, Histogram
 
@@ -60,7 +60,7 @@ def test_labels_are_escaped() -> None:
 
 
 def test_a_scalar_metric_has_no_labels() -> None:
-    family = MetricFamily("f", MetricKind.GAUGE, "Help.", lambda _: 7)
+    family = gauge("f", "Help.", lambda _: 7)
     assert list(family.lines(NOWHERE))[-1] == "f 7"
 
 

@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 
 from kvstore.server.metrics import report
-from kvstore.server.metrics.families import MetricFamily
-from kvstore.system.exposition import MetricKind
+from kvstore.server.metrics.families import gauge
 
 PARTITIONS = 1000
 LINE_S = 0.0001
@@ -22,7 +21,7 @@ async def test_rendering_a_long_report_yields_to_the_event_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     figures: Any = {(str(partition),): 1 for partition in range(PARTITIONS)}
-    family = MetricFamily("f", MetricKind.GAUGE, "Help.", lambda _: figures, ("partition",))
+    family = gauge("f", "Help.", lambda _: figures, ("partition",))
     monkeypatch.setattr(report, "FAMILIES", {"topic": (family,)})
     clock = count()
     host = SimpleNamespace(monotonic_s=lambda: next(clock) * LINE_S)

@@ -15,12 +15,12 @@ from kvstore.cluster.links import LinkStatus
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.security import expiry
 from kvstore.server.metrics import process, survival
-from kvstore.server.metrics.families import MetricFamily
+from kvstore.server.metrics.families import MetricFamily, counter, gauge, histogram
 from kvstore.server.metrics.sources import MetricSources
 from kvstore.server.replica.replica import Replica
 from kvstore.server.replica.requests import SectionStatus
 from kvstore.server.service.rpc.listener import files_max
-from kvstore.system.exposition import Labels, MetricKind, MetricValue
+from kvstore.system.exposition import Labels, MetricValue
 from kvstore.system.memory import resident_bytes
 
 _KINDS: Final[dict[int, Labels]] = {
@@ -130,9 +130,8 @@ def _info(sources: MetricSources) -> dict[Labels, MetricValue]:
 
 FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
     "Requests": (
-        MetricFamily(
+        histogram(
             "kvstore_operation_duration_seconds",
-            MetricKind.HISTOGRAM,
             "Time from when the node has an operation until its answer is ready.",
             lambda sources: {
                 labels: sources.this_node.load.latencies[kind] for kind, labels in _KINDS.items()
@@ -140,163 +139,141 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             ("operation", "level"),
             "The 99th percentile is several times higher than on other days.",
         ),
-        MetricFamily(
+        counter(
             "kvstore_refusals_total",
-            MetricKind.COUNTER,
             "Groups of operations that were refused, by reason.",
             _refusals,
             ("reason",),
             "`overloaded`, `queue_full` or `unavailable` rise for minutes. `not_leader` is normal "
             "when leaders change.",
         ),
-        MetricFamily(
+        counter(
             "kvstore_merged_scans_total",
-            MetricKind.COUNTER,
             "Listings and counts that this node was asked to read from all partitions: `served`, or"
             " the reason why it left them to the leaders. After a refusal, a client sends about 32"
             " listings straight to the leaders.",
             _merged_scans,
             ("outcome",),
         ),
-        MetricFamily(
+        counter(
             "kvstore_partition_operations_total",
-            MetricKind.COUNTER,
             "Operations done on each partition.",
             _operations_by_partition,
             ("partition", "operation"),
             "One partition has many times the rate of the others: see `kvstore hot`.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_pending_requests",
-            MetricKind.GAUGE,
             "Groups of operations that wait for their answers.",
             lambda sources: sources.this_node.host.admission.requests,
             alert_when="It stays near `kvstore_pending_requests_max`.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_pending_requests_max",
-            MetricKind.GAUGE,
             "The number at which the node refuses more (`--pending-requests-max`).",
             lambda sources: sources.this_node.host.admission.limits.requests_max,
         ),
-        MetricFamily(
+        gauge(
             "kvstore_pending_bytes",
-            MetricKind.GAUGE,
             "The size of the calls that wait for their answers.",
             lambda sources: sources.this_node.host.admission.bytes,
         ),
-        MetricFamily(
+        counter(
             "kvstore_traces_dropped_total",
-            MetricKind.COUNTER,
             "Traced requests without this node's part, since too many were under way.",
             _dropped_traces,
             alert_when="It rises: programs sample too many of their requests.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_connections",
-            MetricKind.GAUGE,
             "Open connections of clients and other nodes.",
             lambda sources: sources.connections(),
             alert_when="It grows for days: a program opens clients and never closes them.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_waiting_watchers",
-            MetricKind.GAUGE,
             "Calls that wait for the next change.",
             lambda sources: len(sources.this_node.host.parts.feeds),
         ),
-        MetricFamily(
+        gauge(
             "kvstore_open_views",
-            MetricKind.GAUGE,
             "Views that consistent scans read from.",
             lambda sources: len(sources.this_node.host.parts.scan_views),
         ),
-        MetricFamily(
+        gauge(
             "kvstore_open_snapshots",
-            MetricKind.GAUGE,
             "Snapshots of the cluster, including those of backups, that have views on this node.",
             lambda sources: len(sources.this_node.host.parts.cluster_snapshots),
         ),
     ),
     "Cluster": (
-        MetricFamily(
+        gauge(
             "kvstore_ready",
-            MetricKind.GAUGE,
             "1 if the node knows a leader for each of its partitions.",
             lambda sources: int(sources.this_node.is_serving()),
             alert_when="0 for longer than a minute.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_info",
-            MetricKind.GAUGE,
             "Always 1. The labels describe the node.",
             _info,
             ("node", "cluster", "version", "zone"),
         ),
-        MetricFamily(
+        gauge(
             expiry.METRIC,
-            MetricKind.GAUGE,
             "When a certificate expires: the node's, its CA's, and those of the 16 users that"
             " expire first. Gateways, mirrors and backups report their own.",
             lambda sources: {(k,): each.at_s for k, each in sources.certificate_expiries().items()},
             ("certificate",),
             alert_when="Within 30 days and a quarter of the lifetime, except for users.",
         ),
-        MetricFamily(
+        gauge(
             expiry.LIFETIME_METRIC,
-            MetricKind.GAUGE,
             "The length of the validity period of each of those certificates.",
             lambda sources: {
                 (kind,): each.lifetime_s for kind, each in sources.certificate_expiries().items()
             },
             ("certificate",),
         ),
-        MetricFamily(
+        gauge(
             "kvstore_nodes",
-            MetricKind.GAUGE,
             "Nodes of the cluster, including those that are down.",
             _count_nodes,
             alert_when="Prometheus has fewer targets: a node has vanished.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_silent_nodes",
-            MetricKind.GAUGE,
             "Neighbors that are unreachable from this node. Voters of the meta group monitor all"
             " nodes.",
             _count_silent_nodes,
             alert_when="More than 0 for longer than a minute.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_partitions",
-            MetricKind.GAUGE,
             "Partitions that the node holds.",
             lambda sources: len(_partition_replicas(sources)),
         ),
-        MetricFamily(
+        gauge(
             "kvstore_partitions_led",
-            MetricKind.GAUGE,
             "Partitions that the node leads.",
             lambda sources: sum(replica.is_leader for replica in _partition_replicas(sources)),
             alert_when="One node leads far more than the others: see `kvstore leaders spread`.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_partitions_leaderless",
-            MetricKind.GAUGE,
             "Partitions that the node holds and for which it knows no leader.",
             lambda sources: sum(replica.leader is None for replica in _partition_replicas(sources)),
             alert_when="More than 0 for longer than a minute: these partitions take no writes.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_partitions_short_of_replicas",
-            MetricKind.GAUGE,
             "Partitions that the node leads and that have a replica which is unreachable, out of"
             " space or far behind.",
             survival.count_short_of_replicas,
             alert_when="More than 0 for longer than it takes to restart a node.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_groups_at_risk",
-            MetricKind.GAUGE,
             "Raft groups that the node leads and that would stop after the `loss` of one `node`, or"
             " of one `zone`. `avoidable` is `false` if the cluster has too few replicas, nodes or"
             " zones to survive that.",
@@ -304,46 +281,40 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             ("loss", "avoidable"),
             alert_when="More than 0 for half an hour, although avoidable: see `kvstore status`.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_partitions_moving",
-            MetricKind.GAUGE,
             "Moves of partitions under way in the whole cluster.",
             _count_moving,
             alert_when="It does not reach 0 within hours: `kvstore nodes` says what waits.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_map_epoch",
-            MetricKind.GAUGE,
             "The version of the cluster map that the node has.",
             lambda sources: sources.this_node.epoch,
             alert_when="Nodes differ for longer than a minute.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_feature_level",
-            MetricKind.GAUGE,
             "The feature level of the cluster.",
             lambda sources: sources.this_node.cluster_level,
         ),
     ),
     "Raft": (
-        MetricFamily(
+        counter(
             "kvstore_raft_elections_total",
-            MetricKind.COUNTER,
             "Elections in the groups of this node, counted from the first time that it was asked.",
             lambda sources: sources.elections.count(sources.this_node.host.replicas),
             alert_when="It rises while no node stops or starts: the network or a disk is slow.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_raft_lag_entries",
-            MetricKind.GAUGE,
             "The most log entries that a follower lacks in any group led here.",
             _lags,
             ("follower",),
             "It grows for minutes: the follower cannot keep up.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_link_faulty",
-            MetricKind.GAUGE,
             "1 for each link of the node that is cut, lossy, flapping, slow or stuck.",
             lambda sources: {
                 (link.sender, link.receiver, link.fault): 1
@@ -353,29 +324,25 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             ("sender", "receiver", "fault"),
             "Any link while its sender runs: the cluster is degraded.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_link_round_trip_seconds",
-            MetricKind.GAUGE,
             "The shortest round trip to a peer in the last ten seconds.",
             _link_figure(lambda link: link.round_trip_ms / 1000),
             ("sender", "receiver"),
         ),
-        MetricFamily(
+        gauge(
             "kvstore_link_stalled_ratio",
-            MetricKind.GAUGE,
             "The share of the last twenty seconds in which a peer's messages were held up.",
             _link_figure(lambda link: link.stalled_share),
             ("sender", "receiver"),
         ),
-        MetricFamily(
+        counter(
             "kvstore_raft_messages_sent_total",
-            MetricKind.COUNTER,
             "Messages to other nodes. One message carries the traffic of all groups.",
             lambda sources: sources.this_node.host.messages_sent,
         ),
-        MetricFamily(
+        gauge(
             "kvstore_raft_unapplied_entries",
-            MetricKind.GAUGE,
             "Committed log entries that the engine does not have yet.",
             lambda sources: sum(
                 replica.core.commit - replica.core.applied
@@ -383,214 +350,183 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             ),
             alert_when="It grows for minutes: the engine cannot keep up.",
         ),
-        MetricFamily(
+        histogram(
             "kvstore_round_duration_seconds",
-            MetricKind.HISTOGRAM,
             "Duration of rounds. A round handles all that has arrived, for all groups.",
             lambda sources: sources.this_node.host.round_times,
             alert_when="`rate(…_sum)` comes near 1: the node's core is busy all the time.",
         ),
-        MetricFamily(
+        counter(
             "kvstore_event_loop_cpu_seconds_total",
-            MetricKind.COUNTER,
             "Processor time of the event loop, without compactions and other threads.",
             lambda _sources: time.thread_time(),
             alert_when="Its rate comes near 1: the node is at its limit.",
         ),
-        MetricFamily(
+        histogram(
             "kvstore_event_loop_lag_seconds",
-            MetricKind.HISTOGRAM,
             "How late the event loop ran what was due.",
             lambda sources: sources.this_node.loop_lag.all,
             alert_when="The 99th percentile is above 0.1: heartbeats are late.",
         ),
     ),
     "Commit log": (
-        MetricFamily(
+        histogram(
             "kvstore_log_write_duration_seconds",
-            MetricKind.HISTOGRAM,
             "Duration of writes to the commit log, sync included.",
             lambda sources: sources.log_times.all,
             alert_when="The 99th percentile is above 0.1: the disk is slow, and so is every write.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_log_slowest_write_seconds",
-            MetricKind.GAUGE,
             "The slowest of the last minute. A write under way counts as long as it lasts.",
             lambda sources: sources.log_times.slowest_s,
             alert_when="Above 1. If it rises with time, the disk does not answer.",
         ),
-        MetricFamily(
+        counter(
             "kvstore_log_written_bytes_total",
-            MetricKind.COUNTER,
             "Bytes written to the commit log.",
             lambda sources: sources.log.bytes_written,
         ),
-        MetricFamily(
+        gauge(
             "kvstore_log_size_bytes",
-            MetricKind.GAUGE,
             "The size of the commit log on disk.",
             lambda sources: sources.log.bytes_on_disk,
         ),
-        MetricFamily(
+        gauge(
             "kvstore_log_waiting_writes",
-            MetricKind.GAUGE,
             "Bundles of entries on their way to the commit log.",
             lambda sources: sources.this_node.host.parts.pipeline.waiting,
         ),
     ),
     "Disk and engine": (
-        MetricFamily(
+        gauge(
             "kvstore_disk_free_bytes",
-            MetricKind.GAUGE,
             "Free space on the disk of the data directory.",
             lambda sources: sources.this_node.host.space.free_bytes or 0,
             alert_when="It comes near `kvstore_disk_reserve_bytes`.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_disk_reserve_bytes",
-            MetricKind.GAUGE,
             "With less free space the node refuses writes (`--disk-reserve-bytes`).",
             lambda sources: sources.reserve_bytes,
         ),
-        MetricFamily(
+        gauge(
             "kvstore_disk_full",
-            MetricKind.GAUGE,
             "1 while the node refuses writes for lack of space.",
             lambda sources: int(sources.this_node.host.space.lacks_space),
             alert_when="1.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_unfit_to_lead",
-            MetricKind.GAUGE,
             "1 while the node should not lead, because of its disk, its CPU or its links.",
             lambda sources: int(bool(sources.this_node.unfit_reason())),
             alert_when="1: `kvstore status` gives the reason.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_short_of_cpu",
-            MetricKind.GAUGE,
             "1 while the node should not lead, because it gets less CPU time than it needs.",
             lambda sources: int(sources.this_node.is_short_of_cpu()),
             alert_when="1 for most of ten minutes.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_overloaded",
-            MetricKind.GAUGE,
             "1 while the node gets more calls than it can serve, and holds new work back.",
             lambda sources: int(sources.this_node.overload.is_overloaded),
             alert_when="1 for most of two minutes.",
         ),
-        MetricFamily(
+        histogram(
             "kvstore_engine_write_duration_seconds",
-            MetricKind.HISTOGRAM,
             "Duration of writes to the engine.",
             lambda sources: sources.applies.all,
             alert_when="The 99th percentile is above 0.05: nothing else runs meanwhile.",
         ),
-        MetricFamily(
+        histogram(
             "kvstore_engine_read_wait_seconds",
-            MetricKind.HISTOGRAM,
             "How long requests and log entries waited for threads to read from a slow disk.",
             lambda sources: sources.this_node.host.parts.prefetcher.waits,
             alert_when="The 99th percentile is above 0.1: add memory, or use a faster disk.",
         ),
-        MetricFamily(
+        counter(
             "kvstore_engine_prefetched_keys_total",
-            MetricKind.COUNTER,
             "Keys that threads have read from a slow disk.",
             lambda sources: sources.this_node.host.parts.prefetcher.keys_read,
         ),
-        MetricFamily(
+        counter(
             "kvstore_engine_read_seconds_total",
-            MetricKind.COUNTER,
             "Time that the event loop has spent reading, in scans above all.",
             lambda sources: sources.engine.read_s,
         ),
-        MetricFamily(
+        counter(
             "kvstore_engine_applied_entries_total",
-            MetricKind.COUNTER,
             "Log entries of partitions that were applied.",
             lambda sources: sources.this_node.host.parts.applies.entries_applied,
         ),
-        MetricFamily(
+        gauge(
             "kvstore_engine_refusing",
-            MetricKind.GAUGE,
             "1 while the engine takes no writes, because it has no space or cannot keep up.",
             lambda sources: int(sources.this_node.host.parts.applies.is_refused),
             alert_when="1 for longer than a few seconds.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_engine_size_bytes",
-            MetricKind.GAUGE,
             "About how much the engine holds, in memory and on disk.",
             lambda sources: sources.engine.approximate_bytes(),
         ),
-        MetricFamily(
+        gauge(
             "kvstore_engine_keys",
-            MetricKind.GAUGE,
             "About how many keys the engine holds, its own included.",
             _engine_property("estimate-num-keys"),
         ),
-        MetricFamily(
+        gauge(
             "kvstore_engine_level0_files",
-            MetricKind.GAUGE,
             "Files that were flushed and not yet merged with older ones.",
             _engine_property("num-files-at-level0"),
             alert_when="It stays above 20: compaction does not keep up.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_engine_compaction_pending_bytes",
-            MetricKind.GAUGE,
             "About how much compaction has to rewrite.",
             _engine_property("estimate-pending-compaction-bytes"),
         ),
-        MetricFamily(
+        gauge(
             "kvstore_engine_memtable_bytes",
-            MetricKind.GAUGE,
             "The memory of the memtables.",
             _engine_property("size-all-mem-tables"),
         ),
-        MetricFamily(
+        gauge(
             "kvstore_engine_block_cache_bytes",
-            MetricKind.GAUGE,
             "The memory of the block cache.",
             _engine_property("block-cache-usage"),
         ),
     ),
     "Scrubs, moves and streams": (
-        MetricFamily(
+        counter(
             "kvstore_scrubs_total",
-            MetricKind.COUNTER,
             "Completed scrubs. Stands still while a replica here has missed its last scrub.",
             lambda sources: sources.this_node.host.parts.scrubber.finished,
             alert_when="It does not change for days, unless `--scrub-bytes-per-s` is 0.",
         ),
-        MetricFamily(
+        counter(
             "kvstore_scrub_mismatches_total",
-            MetricKind.COUNTER,
             "Scrubs in which replicas differed.",
             lambda sources: sources.this_node.host.parts.scrubber.mismatches,
             alert_when="It rises: a disk or memory is damaged.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_lock_records",
-            MetricKind.GAUGE,
             "Records of [fencing tokens](../use/locks.md#what-a-lock-leaves-behind) on this node,"
             " as counted by the scrubs since its start.",
             lambda sources: sum(sources.this_node.host.parts.scrubber.lock_records.values()),
             alert_when="It keeps growing: a program makes up new names for locks.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_rebuilds",
-            MetricKind.GAUGE,
             "How often in a row the node has replaced damaged data.",
             lambda sources: sources.this_node.rebuilds(),
             alert_when="More than 0: the disk may be failing.",
         ),
-        MetricFamily(
+        gauge(
             "kvstore_state_streams",
-            MetricKind.GAUGE,
             "Snapshots in transfer from and to this node.",
             lambda sources: {
                 ("out",): sources.this_node.host.parts.sender.streams,
@@ -598,57 +534,49 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             },
             ("direction",),
         ),
-        MetricFamily(
+        counter(
             "kvstore_state_sent_bytes_total",
-            MetricKind.COUNTER,
             "Bytes of snapshots sent to other nodes.",
             lambda sources: sources.this_node.host.parts.sender.sent_bytes,
         ),
-        MetricFamily(
+        counter(
             "kvstore_state_reused_bytes_total",
-            MetricKind.COUNTER,
             "Bytes of snapshots not sent, because the receiver had kept them from an interrupted"
             " transfer.",
             lambda sources: sources.this_node.host.parts.sender.reused_bytes,
         ),
-        MetricFamily(
+        counter(
             "kvstore_state_resumed_total",
-            MetricKind.COUNTER,
             "Incoming snapshots that resumed an interrupted transfer.",
             lambda sources: sources.this_node.host.parts.receiver.resumed,
         ),
     ),
     "Process": (
-        MetricFamily(
+        counter(
             "process_cpu_seconds_total",
-            MetricKind.COUNTER,
             "Processor time of the process.",
             lambda _sources: process.cpu_s(),
         ),
-        MetricFamily(
+        gauge(
             "process_resident_memory_bytes",
-            MetricKind.GAUGE,
             "Memory of the process.",
             lambda _sources: resident_bytes(),
             alert_when="It grows for days while the load stays the same.",
         ),
-        MetricFamily(
+        gauge(
             "process_open_fds",
-            MetricKind.GAUGE,
             "Open files and connections.",
             lambda _sources: process.open_files(),
             alert_when="It comes near three quarters of `process_max_fds`: clients are refused"
             " from there.",
         ),
-        MetricFamily(
+        gauge(
             "process_max_fds",
-            MetricKind.GAUGE,
             "The most files and connections that the node may have open, at most 65,536.",
             lambda _sources: files_max(),
         ),
-        MetricFamily(
+        gauge(
             "process_start_time_seconds",
-            MetricKind.GAUGE,
             "When the node started, in seconds since 1970.",
             lambda sources: time.time() - sources.this_node.uptime_s(),
             alert_when="It changes: the node has restarted.",

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
+from typing import Final
 
 from kvstore.server.metrics.sources import MetricSources
 from kvstore.system.exposition import Labels, MetricKind, MetricValue, metric_lines
@@ -13,8 +15,8 @@ from kvstore.system.exposition import Labels, MetricKind, MetricValue, metric_li
 class MetricFamily:
     """A Prometheus metric family: its name, type, help text, and the function that reads it."""
 
-    name: str
     kind: MetricKind
+    name: str
     help: str
     """One sentence that describes the metric."""
     read: Callable[[MetricSources], MetricValue | Mapping[Labels, MetricValue]]
@@ -28,3 +30,8 @@ class MetricFamily:
         found = self.read(sources)
         figures: Mapping[Labels, MetricValue] = found if isinstance(found, Mapping) else {(): found}
         return metric_lines(self.name, self.kind, self.help, self.labels, figures)
+
+
+counter: Final = partial(MetricFamily, MetricKind.COUNTER)
+gauge: Final = partial(MetricFamily, MetricKind.GAUGE)
+histogram: Final = partial(MetricFamily, MetricKind.HISTOGRAM)
