@@ -18,177 +18,108 @@ if os.path.isfile(os.path.join(__path__[0], "cluster")):
     __path__.append(os.path.dirname(__path__[0]))
 
 if TYPE_CHECKING:
-    from kvstore.client.admin.callers import Caller
-    from kvstore.client.admin.hot_keys import HotKey, HotSpot
-    from kvstore.client.admin.leaders import LeaderPlacement
-    from kvstore.client.admin.node_metrics import NodeMetrics
-    from kvstore.client.admin.scrub import Finding, GroupScrub, ReplicaScrub, ScrubVerdict
-    from kvstore.client.admin.status import ClusterStatus, GroupStatus, Location, NodeStatus
-    from kvstore.client.async_client import AsyncClient
-    from kvstore.client.cache.near_cache import NearCacheStatus
-    from kvstore.client.consistency import Answer, Consistency, Receipt, Seen, Stale
-    from kvstore.client.lock.campaign import Campaign, Term
-    from kvstore.client.lock.lock import Lock
-    from kvstore.client.lock.registration import Registration
-    from kvstore.client.metrics import ClientMetrics
-    from kvstore.client.scan.scan import AsyncScan
-    from kvstore.client.scan.sizes import PrefixSize, Sizes
-    from kvstore.client.snapshot.snapshot import AsyncSnapshot
-    from kvstore.client.sync.coordination import SyncCampaign, SyncRegistration, SyncTerm
-    from kvstore.client.sync.live import SyncLive
-    from kvstore.client.sync.scan import SyncScan
-    from kvstore.client.sync.snapshot import SyncSnapshot
-    from kvstore.client.sync.sync_client import Client, SyncLock
-    from kvstore.client.sync.transaction import Transaction
-    from kvstore.client.sync.watch import SyncWatch
-    from kvstore.client.traces import ClientTraces
-    from kvstore.client.txn.transaction import AsyncTransaction
-    from kvstore.client.values import Codec, Undecodable
-    from kvstore.client.watch.change import Change, ChangeKind
-    from kvstore.client.watch.live import AsyncLive
-    from kvstore.client.watch.watch import AsyncWatch
-    from kvstore.codec.change import Fence
-    from kvstore.codec.record import Record
+    # `X as X` tells type checkers that the package exports X.
+    # isort: off
+    from kvstore.client.admin.callers import Caller as Caller
+    from kvstore.client.admin.hot_keys import HotKey as HotKey, HotSpot as HotSpot
+    from kvstore.client.admin.leaders import LeaderPlacement as LeaderPlacement
+    from kvstore.client.admin.node_metrics import NodeMetrics as NodeMetrics
+    from kvstore.client.admin.scrub import (
+        Finding as Finding,
+        GroupScrub as GroupScrub,
+        ReplicaScrub as ReplicaScrub,
+        ScrubVerdict as ScrubVerdict,
+    )
+    from kvstore.client.admin.status import (
+        ClusterStatus as ClusterStatus,
+        GroupStatus as GroupStatus,
+        Location as Location,
+        NodeStatus as NodeStatus,
+    )
+    from kvstore.client.async_client import AsyncClient as AsyncClient
+    from kvstore.client.cache.near_cache import NearCacheStatus as NearCacheStatus
+    from kvstore.client.consistency import (
+        Answer as Answer,
+        Consistency as Consistency,
+        Receipt as Receipt,
+        Seen as Seen,
+        Stale as Stale,
+    )
+    from kvstore.client.lock.campaign import Campaign as Campaign, Term as Term
+    from kvstore.client.lock.lock import Lock as Lock
+    from kvstore.client.lock.registration import Registration as Registration
+    from kvstore.client.metrics import ClientMetrics as ClientMetrics
+    from kvstore.client.scan.scan import AsyncScan as AsyncScan
+    from kvstore.client.scan.sizes import PrefixSize as PrefixSize, Sizes as Sizes
+    from kvstore.client.snapshot.snapshot import AsyncSnapshot as AsyncSnapshot
+    from kvstore.client.sync.coordination import (
+        SyncCampaign as SyncCampaign,
+        SyncRegistration as SyncRegistration,
+        SyncTerm as SyncTerm,
+    )
+    from kvstore.client.sync.live import SyncLive as SyncLive
+    from kvstore.client.sync.scan import SyncScan as SyncScan
+    from kvstore.client.sync.snapshot import SyncSnapshot as SyncSnapshot
+    from kvstore.client.sync.sync_client import Client as Client, SyncLock as SyncLock
+    from kvstore.client.sync.transaction import Transaction as Transaction
+    from kvstore.client.sync.watch import SyncWatch as SyncWatch
+    from kvstore.client.traces import ClientTraces as ClientTraces
+    from kvstore.client.txn.transaction import AsyncTransaction as AsyncTransaction
+    from kvstore.client.values import Codec as Codec, Undecodable as Undecodable
+    from kvstore.client.watch.change import Change as Change, ChangeKind as ChangeKind
+    from kvstore.client.watch.live import AsyncLive as AsyncLive
+    from kvstore.client.watch.watch import AsyncWatch as AsyncWatch
+    from kvstore.codec.change import Fence as Fence
+    from kvstore.codec.record import Record as Record
     from kvstore.errors import (
-        BatchFailed,
-        ClientClosed,
-        ClusterReplaced,
-        ConditionFailed,
-        CounterOverflow,
-        DeadlineExceeded,
-        Fenced,
-        HistoryGone,
-        InvalidArgument,
-        KVStoreError,
-        LockLost,
-        LockTimeout,
-        NotANumber,
-        Outcome,
-        OutcomeUnknown,
-        PermissionDenied,
-        ReadOnly,
-        ResourceExhausted,
-        ScanExpired,
-        SessionExpired,
-        SnapshotExpired,
-        TransactionConflict,
-        Unauthenticated,
-        Unavailable,
-        UndecodableValue,
-        UsageWarning,
-        ValueTooLarge,
+        BatchFailed as BatchFailed,
+        ClientClosed as ClientClosed,
+        ClusterReplaced as ClusterReplaced,
+        ConditionFailed as ConditionFailed,
+        CounterOverflow as CounterOverflow,
+        DeadlineExceeded as DeadlineExceeded,
+        Fenced as Fenced,
+        HistoryGone as HistoryGone,
+        InvalidArgument as InvalidArgument,
+        KVStoreError as KVStoreError,
+        LockLost as LockLost,
+        LockTimeout as LockTimeout,
+        NotANumber as NotANumber,
+        Outcome as Outcome,
+        OutcomeUnknown as OutcomeUnknown,
+        PermissionDenied as PermissionDenied,
+        ReadOnly as ReadOnly,
+        ResourceExhausted as ResourceExhausted,
+        ScanExpired as ScanExpired,
+        SessionExpired as SessionExpired,
+        SnapshotExpired as SnapshotExpired,
+        TransactionConflict as TransactionConflict,
+        Unauthenticated as Unauthenticated,
+        Unavailable as Unavailable,
+        UndecodableValue as UndecodableValue,
+        UsageWarning as UsageWarning,
+        ValueTooLarge as ValueTooLarge,
     )
-    from kvstore.local import LocalCluster
+    from kvstore.local import LocalCluster as LocalCluster
     from kvstore.operations import (
-        Append,
-        Compare,
-        Delete,
-        DeleteResult,
-        Get,
-        Increment,
-        Put,
-        PutResult,
-        Touch,
-        TransactionResult,
+        Append as Append,
+        Compare as Compare,
+        Delete as Delete,
+        DeleteResult as DeleteResult,
+        Get as Get,
+        Increment as Increment,
+        Put as Put,
+        PutResult as PutResult,
+        Touch as Touch,
+        TransactionResult as TransactionResult,
     )
-    from kvstore.operations.arguments import UNSET, Unset
-    from kvstore.security.tls import Tls
+    from kvstore.operations.arguments import UNSET as UNSET, Unset as Unset
+    from kvstore.security.tls import Tls as Tls
+    # isort: on
 
 __version__: str
 """The installed release, such as "0.13.0"."""
 
-__all__ = [
-    "UNSET",
-    "Answer",
-    "Append",
-    "AsyncClient",
-    "AsyncLive",
-    "AsyncScan",
-    "AsyncSnapshot",
-    "AsyncTransaction",
-    "AsyncWatch",
-    "BatchFailed",
-    "Caller",
-    "Campaign",
-    "Change",
-    "ChangeKind",
-    "Client",
-    "ClientClosed",
-    "ClientMetrics",
-    "ClientTraces",
-    "ClusterReplaced",
-    "ClusterStatus",
-    "Codec",
-    "Compare",
-    "ConditionFailed",
-    "Consistency",
-    "CounterOverflow",
-    "DeadlineExceeded",
-    "Delete",
-    "DeleteResult",
-    "Fence",
-    "Fenced",
-    "Finding",
-    "Get",
-    "GroupScrub",
-    "GroupStatus",
-    "HistoryGone",
-    "HotKey",
-    "HotSpot",
-    "Increment",
-    "InvalidArgument",
-    "KVStoreError",
-    "LeaderPlacement",
-    "LocalCluster",
-    "Location",
-    "Lock",
-    "LockLost",
-    "LockTimeout",
-    "NearCacheStatus",
-    "NodeMetrics",
-    "NodeStatus",
-    "NotANumber",
-    "Outcome",
-    "OutcomeUnknown",
-    "PermissionDenied",
-    "PrefixSize",
-    "Put",
-    "PutResult",
-    "ReadOnly",
-    "Receipt",
-    "Record",
-    "Registration",
-    "ReplicaScrub",
-    "ResourceExhausted",
-    "ScanExpired",
-    "ScrubVerdict",
-    "Seen",
-    "SessionExpired",
-    "Sizes",
-    "SnapshotExpired",
-    "Stale",
-    "SyncCampaign",
-    "SyncLive",
-    "SyncLock",
-    "SyncRegistration",
-    "SyncScan",
-    "SyncSnapshot",
-    "SyncTerm",
-    "SyncWatch",
-    "Term",
-    "Tls",
-    "Touch",
-    "Transaction",
-    "TransactionConflict",
-    "TransactionResult",
-    "Unauthenticated",
-    "Unavailable",
-    "Undecodable",
-    "UndecodableValue",
-    "Unset",
-    "UsageWarning",
-    "ValueTooLarge",
-]
 
 _EXPORTS_BY_MODULE: Final = {
     "kvstore.client.async_client": "AsyncClient",
@@ -222,13 +153,25 @@ _EXPORTS_BY_MODULE: Final = {
     "kvstore.client.watch.watch": "AsyncWatch",
     "kvstore.codec.change": "Fence",
     "kvstore.codec.record": "Record",
+    "kvstore.errors": "BatchFailed ClientClosed ClusterReplaced ConditionFailed CounterOverflow"
+    " DeadlineExceeded Fenced HistoryGone InvalidArgument KVStoreError LockLost"
+    " LockTimeout NotANumber Outcome OutcomeUnknown PermissionDenied ReadOnly"
+    " ResourceExhausted ScanExpired SessionExpired SnapshotExpired"
+    " TransactionConflict Unauthenticated Unavailable UndecodableValue"
+    " UsageWarning ValueTooLarge",
     "kvstore.local": "LocalCluster",
     "kvstore.operations": "Append Compare Delete DeleteResult Get Increment Put PutResult Touch"
     " TransactionResult",
     "kvstore.operations.arguments": "UNSET Unset",
     "kvstore.security.tls": "Tls",
 }
-"""The public names that each module defines. The rest of __all__ is in kvstore.errors."""
+"""The public names that each module defines."""
+_MODULE_OF: Final = {
+    name: module for module, names in _EXPORTS_BY_MODULE.items() for name in names.split()
+}
+
+if not TYPE_CHECKING:  # type checkers read the imports above, and cannot evaluate this list
+    __all__ = list(_MODULE_OF)
 
 
 def __getattr__(name: str) -> Any:
@@ -236,15 +179,14 @@ def __getattr__(name: str) -> Any:
         from importlib.metadata import version  # noqa: PLC0415 - slow to import
 
         return version("kvstore")
-    if name not in __all__:
+    if name not in _MODULE_OF:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module  # noqa: PLC0415 - keeps CLI startup fast
 
-    modules = (module for module, names in _EXPORTS_BY_MODULE.items() if name in names.split())
-    value = getattr(import_module(next(modules, "kvstore.errors")), name)
+    value = getattr(import_module(_MODULE_OF[name]), name)
     globals()[name] = value
     return value
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*globals(), *_MODULE_OF})
