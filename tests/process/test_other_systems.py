@@ -48,7 +48,7 @@ for name in "cli client backup datatools dashboard testing proof.bench proof.jud
             print(module.name)
 """
 MODULES_FOR_UNIX = [
-    *(f"kvstore.cli.process.{name}" for name in ("chaos_node", "gateway_process", "http_process")),
+    *(f"kvstore.cli.process.{name}" for name in ("gateway_process", "http_process")),
     *(f"kvstore.cli.process.{name}" for name in ("local_services", "redis_monitoring")),
     *(f"kvstore.cli.process.{name}" for name in ("redis_process", "stopped_node")),
     *("kvstore.cli.proof.chaos_run", "kvstore.cli.top.screen", "kvstore.cli.top.top_live"),

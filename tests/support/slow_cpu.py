@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextma
 
 from kvstore import AsyncClient, KVStoreError
 from kvstore.local.state import read_state
-from kvstore.local.throttle import Throttle
+from kvstore.proof.chaos.hosts.throttle import Throttle
 from tests.support.waiting import until
 
 

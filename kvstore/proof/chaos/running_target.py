@@ -9,9 +9,9 @@ from typing import Final
 from kvstore.errors import ConfigurationError, InvariantViolation, Unavailable
 from kvstore.local import LocalCluster, ProcessState
 from kvstore.local.state import has_cluster, read_state
-from kvstore.local.throttle import Throttle
 from kvstore.parsing.values import split_list
 from kvstore.proof.chaos.commands import in_thread
+from kvstore.proof.chaos.hosts.throttle import Throttle
 from kvstore.proof.chaos.leftovers import Leftovers
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
 from kvstore.security.tls import Tls

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from kvstore.local import ProcessState
-from kvstore.local.throttle import PERIOD_S
+from kvstore.proof.chaos.hosts.throttle import PERIOD_S
 from kvstore.proof.chaos.running_target import RunningTarget
 
 pytestmark = pytest.mark.process

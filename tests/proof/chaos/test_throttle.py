@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.errors import InvalidArgument
 from kvstore.local.processes import ProcessState, send_signal, spawn, state_of, wait_until
-from kvstore.local.throttle import PERIOD_S, Throttle
+from kvstore.proof.chaos.hosts.throttle import PERIOD_S, Throttle
 from tests.support.linux import needs_proc
 from tests.support.waiting import block_until
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.process
 OWNER = """
 import sys
 from kvstore.local.processes import ProcessIdentity
-from kvstore.local.throttle import Throttle
+from kvstore.proof.chaos.hosts.throttle import Throttle
 with Throttle(ProcessIdentity(int(sys.argv[1]), sys.argv[2]), 0.02):
     sys.stdin.read()
 """
