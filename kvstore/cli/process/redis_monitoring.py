@@ -88,25 +88,23 @@ class GatewayMonitor:
     def lines(self) -> Iterator[str]:
         """Yields the metrics in the Prometheus text format."""
         shared, statistics = self._gateway.shared, self._gateway.shared.statistics
-        gauge, counter = MetricKind.GAUGE, MetricKind.COUNTER
-        yield from _metric_lines("connections", gauge, len(shared.sessions))
-        yield from _metric_lines("blocked_connections", gauge, shared.blocked_connections)
-        yield from _metric_lines("stalled_connections", gauge, self._gateway.stalled_connections)
-        yield from _metric_lines("connections_total", counter, statistics.connections)
-        yield from _metric_lines(
-            "rejected_connections_total", counter, statistics.rejected_connections
-        )
-        yield from _metric_lines(
-            "dropped_connections_total", counter, statistics.dropped_connections
-        )
+        yield from _metric_lines("connections", len(shared.sessions))
+        yield from _metric_lines("blocked_connections", shared.blocked_connections)
+        yield from _metric_lines("stalled_connections", self._gateway.stalled_connections)
+        yield from _metric_lines("connections_total", statistics.connections)
+        yield from _metric_lines("rejected_connections_total", statistics.rejected_connections)
+        yield from _metric_lines("dropped_connections_total", statistics.dropped_connections)
         yield from _labelled_counter_lines("commands_total", "command", statistics.calls)
         yield from _labelled_counter_lines("errors_total", "code", statistics.errors)
-        yield from _metric_lines("transactions_total", counter, statistics.transactions)
-        yield from _metric_lines("conflicts_total", counter, statistics.conflicts)
-        yield from _metric_lines("command_seconds", MetricKind.HISTOGRAM, self._durations)
+        yield from _metric_lines("transactions_total", statistics.transactions)
+        yield from _metric_lines("conflicts_total", statistics.conflicts)
+        yield from _metric_lines("command_seconds", self._durations)
 
 
-def _metric_lines(name: str, kind: MetricKind, figure: MetricValue) -> Iterator[str]:
+def _metric_lines(name: str, figure: MetricValue) -> Iterator[str]:
+    kind = MetricKind.COUNTER if name.endswith("_total") else MetricKind.GAUGE
+    if isinstance(figure, Histogram):
+        kind = MetricKind.HISTOGRAM
     return metric_lines(f"kvstore_redis_{name}", kind, METRICS[name], (), {(): figure})
 
 

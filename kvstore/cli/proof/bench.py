@@ -124,9 +124,7 @@ add_ycsb_f = _ycsb("f", "50% reads, 50% reads followed by an update of the same 
 
 
 def _add_reads(parser: Parser, default: float) -> None:
-    parser.add_argument(
-        "--reads", metavar="SHARE", type=number(0, 1), default=default, help="The share of reads."
-    )
+    parser.option("--reads SHARE", "The share of reads.", number(0, 1), default=default)
 
 
 def _add_load_options(

@@ -104,28 +104,13 @@ def add_verify(parser: Parser) -> None:
         metavar="HISTORY",
         type=Path,
         help="A file of JSON lines, optionally compressed with gzip or xz; - for standard input;"
-        " or the "
-        "folder of a chaos run.",
+        " or the folder of a chaos run.",
     )
-    parser.add_argument(
-        "--timeout",
-        metavar="TIME",
-        type=duration(7 * 86400.0),
-        default=JUDGE_S_MAX,
-        help="How long to judge; what is left then is undecided.",
-    )
-    parser.add_argument(
-        "--bank-total",
-        metavar="N",
-        type=integer(None),
-        help="The sum of a bank's accounts. [default: what most reads of the bank say]",
-    )
-    parser.add_argument(
-        "--svg",
-        metavar="FILE",
-        type=Path,
-        help="Draw the operations that break a promise as a timeline.",
-    )
+    text = "How long to judge; what is left then is undecided."
+    parser.option("--timeout TIME", text, duration(7 * 86400.0), default=JUDGE_S_MAX)
+    text = "The sum of a bank's accounts. [default: what most reads of the bank say]"
+    parser.option("--bank-total N", text, integer(None))
+    parser.option("--svg FILE", "Draw the operations that break a promise as a timeline.", Path)
     parser.set_defaults(run=_verify)
 
 

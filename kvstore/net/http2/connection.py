@@ -51,12 +51,6 @@ _HTTP1_RESPONSE: Final = (
     + _HTTP1_ADVICE
 )
 
-_SETTINGS: Final = (
-    (Setting.HEADER_TABLE_SIZE, 0),
-    (Setting.ENABLE_PUSH, 0),
-    (Setting.INITIAL_WINDOW_SIZE, frames.WINDOW_MAX),
-    (Setting.MAX_FRAME_SIZE, frames.FRAME_BYTES_MAX),
-)
 _INITIAL_WINDOW_UPDATE: Final = frames.window_update(0, frames.WINDOW_MAX - frames.WINDOW_DEFAULT)
 _SETTINGS_ACK: Final = frames.frame(FrameType.SETTINGS, frames.ACK, 0)
 
@@ -129,7 +123,7 @@ class Connection(asyncio.Protocol):
         if self._has_sent_settings:
             return
         self._has_sent_settings = True
-        values = [*_SETTINGS, (Setting.DIRECT, 1)]
+        values = [*frames.OWN_SETTINGS, (Setting.DIRECT, 1)]
         if self._streams_max is not None:
             values.append((Setting.MAX_CONCURRENT_STREAMS, self._streams_max))
         self.outflow.write(self._preface() + frames.settings(values) + _INITIAL_WINDOW_UPDATE)

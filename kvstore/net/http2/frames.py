@@ -87,6 +87,15 @@ class ProtocolViolation(ValueError):
         self.code = code
 
 
+OWN_SETTINGS: Final = (
+    (Setting.HEADER_TABLE_SIZE, 0),
+    (Setting.ENABLE_PUSH, 0),
+    (Setting.INITIAL_WINDOW_SIZE, WINDOW_MAX),
+    (Setting.MAX_FRAME_SIZE, FRAME_BYTES_MAX),
+)
+"""What every connection of a node or a client announces."""
+
+
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     """Encodes a frame."""
     length = len(payload)

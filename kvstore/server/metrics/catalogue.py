@@ -555,7 +555,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         counter(
             "process_cpu_seconds_total",
             "Processor time of the process.",
-            lambda _sources: process.cpu_s(),
+            lambda _sources: time.process_time(),
         ),
         gauge(
             "process_resident_memory_bytes",

@@ -3,16 +3,10 @@
 from __future__ import annotations
 
 import os
-import time
 from contextlib import suppress
 from typing import Final
 
 _FILES: Final = "/proc/self/fd"
-
-
-def cpu_s() -> float:
-    """Returns the CPU time of the process, over all threads."""
-    return time.process_time()
 
 
 def open_files() -> int:

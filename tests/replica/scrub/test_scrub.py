@@ -437,7 +437,7 @@ def test_background_scrubs_cover_every_group_one_at_a_time() -> None:
     most = 0
     for _ in range(2 * 300):
         world.tick()
-        most = max(most, *(len(m.host.parts.scrubber.comparisons.in_progress) for m in world.nodes))
+        most = max(most, *(len(m.host.parts.scrubber.comparisons._running) for m in world.nodes))
     assert most == 1
     for group in groups:
         assert records(world, group) == [Outcome.AGREED] * 3

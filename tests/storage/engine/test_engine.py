@@ -77,15 +77,13 @@ def test_the_changes_of_a_batch_take_effect_in_order(engine: Engine) -> None:
     assert everything(engine) == {b"c": b"3"}
 
 
-def test_a_batch_reports_its_length_and_size(engine: Engine) -> None:
+def test_a_batch_reports_its_length(engine: Engine) -> None:
     batch = engine.new_batch()
     assert len(batch) == 0
-    empty_bytes = batch.size_in_bytes()
     batch.put(b"k", bytes(1000))
     batch.delete(b"k")
     batch.delete_range(b"k", b"l")
     assert len(batch) == 3
-    assert 1000 < batch.size_in_bytes() - empty_bytes < 1200
 
 
 def test_an_empty_batch_changes_nothing(engine: Engine) -> None:
@@ -108,9 +106,6 @@ def test_a_batch_of_another_engine_is_refused(engine: Engine) -> None:
         def count_growth(self, total: int, by_overwrites: int, /) -> None: ...
         def delete_range(self, start: bytes, end: bytes, size: int | None = None, /) -> None: ...
         def __len__(self) -> int:
-            return 0
-
-        def size_in_bytes(self) -> int:
             return 0
 
     with pytest.raises(TypeError):

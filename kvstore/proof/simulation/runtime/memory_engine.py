@@ -42,10 +42,6 @@ class MemoryBatch:
     def __len__(self) -> int:
         return len(self.changes)
 
-    def size_in_bytes(self) -> int:
-        """Returns the approximate size of the batch."""
-        return sum(_ENTRY_BYTES + len(change[0]) + len(change[1] or b"") for change in self.changes)
-
 
 class MemoryView:
     """A point-in-time snapshot of a key range. Implements `EngineView` by copying the range."""

@@ -7,6 +7,7 @@ while there is space, and removed before anything is opened.
 from __future__ import annotations
 
 import posixpath
+from contextlib import closing
 from typing import Final
 
 from kvstore.system.environment import FileSystem
@@ -53,11 +54,8 @@ class Ballast:
 
     def _reserve(self, size: int) -> bool:
         try:
-            file = self._files.open(self._path, create=True)
-            try:
+            with closing(self._files.open(self._path, create=True)) as file:
                 file.allocate(size)
-            finally:
-                file.close()
         except OSError as problem:
             if classify_error(problem) is FileErrorKind.DAMAGE:
                 raise

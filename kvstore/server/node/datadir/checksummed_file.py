@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import posixpath
+from contextlib import closing
 from typing import Any, Final
 
 import google_crc32c
@@ -49,11 +50,8 @@ def checksum(fields: dict[str, object]) -> str:
 
 def read_file(files: FileSystem, path: str, bytes_max: int = BYTES_MAX) -> bytes:
     """Returns up to `bytes_max` bytes from the start of the file at `path`. Raises OSError."""
-    file = files.open(path)
-    try:
+    with closing(files.open(path)) as file:
         return file.pread(bytes_max, 0)
-    finally:
-        file.close()
 
 
 def write_file(files: FileSystem, folder: str, name: str, content: bytes) -> None:
@@ -63,11 +61,8 @@ def write_file(files: FileSystem, folder: str, name: str, content: bytes) -> Non
     temp_path = posixpath.join(folder, name + TEMP_SUFFIX)
     if files.exists(temp_path):
         files.remove(temp_path)
-    file = files.open(temp_path, create=True)
-    try:
+    with closing(files.open(temp_path, create=True)) as file:
         file.pwritev((content,), 0)
         file.sync()
-    finally:
-        file.close()
     files.rename(temp_path, posixpath.join(folder, name))
     files.sync_folder(folder)

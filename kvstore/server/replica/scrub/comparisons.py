@@ -98,11 +98,6 @@ class ScrubComparisons:
         """Whether a scrub of `group` is requested or running."""
         return group in self._requested or group in self._running
 
-    @property
-    def in_progress(self) -> list[GroupId]:
-        """The groups with a running scrub."""
-        return list(self._running)
-
     def result(self, group: GroupId) -> ScrubResult | None:
         """Returns the last verdict that this node reached as the leader of `group`."""
         return self._results.get(group)

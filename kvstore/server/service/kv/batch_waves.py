@@ -92,7 +92,6 @@ class WaveSubmitter:
     ) -> None:
         """`ticks_left` returns the time until the call expires. `rights` of None allow all keys.
         `map_epoch` is that of the client's map."""
-        self._this_node = this_node
         self._host = this_node.host
         self._limits = this_node.limits
         self._has_older_map = map_epoch > this_node.epoch

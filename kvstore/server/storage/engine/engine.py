@@ -109,9 +109,6 @@ class WriteBatch(Protocol):
     def __len__(self) -> int:
         """Returns the number of changes."""
 
-    def size_in_bytes(self) -> int:
-        """Returns the approximate memory that the changes take."""
-
 
 class Engine(Protocol):
     """An ordered map from bytes to bytes on this node's disk.

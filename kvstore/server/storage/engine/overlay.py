@@ -46,9 +46,6 @@ class _Batch:
     def __len__(self) -> int:
         return len(self.changes)
 
-    def size_in_bytes(self) -> int:
-        return self._bytes
-
 
 class OverlayEngine:
     """Implements `Engine` for the keys in start ≤ key < end. Other keys are absent."""

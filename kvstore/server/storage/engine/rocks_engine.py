@@ -173,10 +173,6 @@ class RocksBatch:
     def __len__(self) -> int:
         return len(self.native)
 
-    def size_in_bytes(self) -> int:
-        """Returns the approximate memory that the changes take."""
-        return self.native.size_in_bytes()
-
 
 def _recording_put(
     put: Callable[[bytes, bytes], None], record: Callable[[bytes], None]
