@@ -26,13 +26,14 @@ async def explain(
     `token` is a session token. Raises InvalidArgument if the key is invalid.
     """
     await client.locate(key)
-    holder: Holder | None = None
-    with suppress(KVStoreError):  # unknown without a leader
-        holder = await holder_of(client, key)
     min_index = None
     if token is not None:
         await client.merge_token(token)
         min_index = client.index_of(key)
+    # Only now, because this read raises the index that the client's session has seen.
+    holder: Holder | None = None
+    with suppress(KVStoreError):  # unknown without a leader
+        holder = await holder_of(client, key)
     found = explain_key(key, await client.status(), min_index, max_staleness_s)
     return {**found, "held_by": holder and _describe_holder(holder)}
 
