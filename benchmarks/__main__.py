@@ -45,6 +45,7 @@ BENCHMARKS: Final = {
     "traces": ("traces", "the cost of traces, by the share of sampled requests"),
     "transactions": ("transactions", "the cost of transactions over several partitions"),
     "watchers": ("client.watchers", "10,000 clients that each watch a prefix"),
+    "wide": ("wide.run", "each Redis command, HTTP call and data tool, beside Valkey and etcd"),
 }
 """For each name, the module whose `main(arguments)` runs the benchmark, and what it measures."""
 

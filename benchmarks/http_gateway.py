@@ -11,7 +11,6 @@ import json
 import shutil
 import subprocess
 import sys
-from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -21,8 +20,9 @@ from tempfile import TemporaryDirectory
 from typing import Final
 from urllib.request import Request, urlopen
 
-from benchmarks.etcd.cluster import EtcdCluster
+from benchmarks.etcd.cluster import EtcdCluster, json_fields
 from benchmarks.support.conditions import CONDITIONS
+from benchmarks.support.local import gateway_pid
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import cpu_seconds
@@ -122,19 +122,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _gateway_cases(cluster: LocalCluster) -> Iterator[Case]:
-    url, status = cluster.start_http(), HTTP.status(cluster.data_dir)
+    url = cluster.start_http()
     for method, body in (("PUT", _VALUE), ("GET", "")):
         requests = [(method, f"/v1/kv/{key}", body) for key in _KEYS]
-        yield Case(f"{method}, kvstore", url, requests, status.pid if status else None)
+        yield Case(f"{method}, kvstore", url, requests, gateway_pid(cluster, HTTP))
 
 
 def _etcd_cases(etcd: EtcdCluster) -> Iterator[Case]:
-    def body(**fields: str) -> str:
-        return json.dumps({name: b64encode(fields[name].encode()).decode() for name in fields})
-
     url = f"http://{etcd.addresses[etcd.leader()]}"
     for name, more in (("put", {"value": _VALUE}), ("range", {})):
-        requests = [("POST", f"/v3/kv/{name}", body(key=key, **more)) for key in _KEYS]
+        bodies = (json.dumps(json_fields(key=key, **more)) for key in _KEYS)
+        requests = [("POST", f"/v3/kv/{name}", body) for body in bodies]
         yield Case(f"{name}, etcd's leader", url, requests)
 
 

@@ -8,7 +8,8 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Sequence
+from base64 import b64encode
+from collections.abc import Callable, Mapping, Sequence
 from itertools import cycle
 from pathlib import Path
 from types import TracebackType
@@ -21,6 +22,7 @@ _READY_TIMEOUT_S: Final = 120.0
 # etcd keeps every revision until it is compacted, and by default rejects writes at 2 GiB. The
 # benchmark must not hit that quota.
 _QUOTA_BYTES: Final = 8 << 30
+_TRANSACTION_PUTS_MAX: Final = 128
 
 
 class EtcdCluster:
@@ -72,6 +74,14 @@ class EtcdCluster:
         """Returns the position of the leader among the nodes."""
         statuses = [_status_of(address) for address in self.addresses]
         return [each["header"]["member_id"] for each in statuses].index(statuses[0]["leader"])
+
+    def put_many(self, values: Mapping[str, str]) -> None:
+        """Preloads keys, in the largest transactions that etcd accepts by default."""
+        url = f"http://{self.addresses[0]}/v3/kv/txn"
+        puts = [{"requestPut": json_fields(key=key, value=value)} for key, value in values.items()]
+        for first in range(0, len(puts), _TRANSACTION_PUTS_MAX):
+            body = json.dumps({"success": puts[first : first + _TRANSACTION_PUTS_MAX]})
+            urllib.request.urlopen(url, body.encode(), 30).close()
 
     def restart(self) -> None:
         """Stops all nodes, and starts them again with the same data and ports."""
@@ -150,6 +160,11 @@ class EtcdCluster:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
+
+
+def json_fields(**fields: str) -> dict[str, str]:
+    """Returns keys and values as etcd's JSON gateway takes them: in base64."""
+    return {name: b64encode(text.encode()).decode() for name, text in fields.items()}
 
 
 def _status_of(address: str) -> Any:

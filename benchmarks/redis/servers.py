@@ -30,10 +30,10 @@ def gateways(
 
 
 @contextmanager
-def durable_redis(folder: Path) -> Iterator[str]:
-    """Starts one Redis that syncs every write, and yields its address."""
+def durable_redis(folder: Path, program: str = "redis-server") -> Iterator[str]:
+    """Starts one Redis or Valkey that syncs every write, and yields its address."""
     (port,) = free_ports(HOST, 1)
-    command = ["redis-server", "--bind", HOST, "--port", str(port), "--save", ""]
+    command = [program, "--bind", HOST, "--port", str(port), "--save", ""]
     command += ["--dir", str(folder), "--appendonly", "yes", "--appendfsync", "always"]
     with _running([command]):
         _wait_for(port, b"role:master")

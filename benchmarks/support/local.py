@@ -8,6 +8,7 @@ from random import Random
 
 from benchmarks.support.procfs import cpu_seconds_of
 from kvstore import Client, ClusterStatus, LocalCluster
+from kvstore.local.gateways import Gateway
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.workloads import BenchWorkload, key_of
 
@@ -21,6 +22,14 @@ _AT_REST_CPU_S_PER_S = 0.2
 def pids(cluster: LocalCluster) -> list[int]:
     """Returns the process ids of the running nodes."""
     return [report.pid for report in cluster.status() if report.pid is not None]
+
+
+def gateway_pid(cluster: LocalCluster, gateway: Gateway) -> int:
+    """Returns the process id of a gateway that the cluster has started."""
+    status = gateway.status(cluster.data_dir)
+    if status is None or status.pid is None:
+        raise SystemExit(f"the {gateway.name} gateway is not running")
+    return status.pid
 
 
 def put_keys(endpoints: str, keys: int, value_bytes: int) -> None:

@@ -28,6 +28,16 @@ def exact_cpu_seconds(pid: int) -> float:
     return total_ns / 1e9
 
 
+def with_children(pids: Iterable[int]) -> list[int]:
+    """Returns `pids`, and the ids of the processes that they have started."""
+    parents, children = list(pids), []
+    for pid in parents:
+        for path in Path(f"/proc/{pid}/task").glob("*/children"):
+            with suppress(OSError):  # exited meanwhile
+                children += [int(child) for child in path.read_bytes().split()]
+    return parents + children
+
+
 def idle_seconds() -> float:
     """Returns the time since boot in which a core had nothing to run, summed over all cores."""
     idle, iowait = map(int, Path("/proc/stat").read_bytes().split()[4:6])
