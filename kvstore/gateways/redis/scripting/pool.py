@@ -24,7 +24,7 @@ from kvstore.gateways.redis.core.store import UserStore
 from kvstore.gateways.redis.scripting import limits, messages
 
 _REQUIRED_PACKAGES: Final = ("lupa", "msgpack")
-_INHERITED_VARIABLES: Final = ("LD_LIBRARY_PATH", "PYTHONHOME", "SYSTEMROOT")
+_INHERITED_VARIABLES: Final = ("LD_LIBRARY_PATH", "PYTHONHOME")
 """The environment variables that Python may need to start. Others may contain tokens."""
 _KILLABLE_AFTER_S: Final = 0.1
 
@@ -124,7 +124,7 @@ class ScriptWorker:
 def _describe_exit_status(status: int) -> str:
     if status == messages.OUT_OF_MEMORY_STATUS:
         return f"it needs more than {limits.LUA_BYTES_MAX >> 20} MiB of memory"
-    if sys.platform != "win32" and status == -signal.SIGPROF:
+    if status == -signal.SIGPROF:
         return f"it has used its {limits.CPU_S_MAX:g} s of CPU time"
     return f"its process exited with status {status}"
 

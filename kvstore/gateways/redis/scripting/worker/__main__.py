@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import sys
 from contextlib import suppress
 
@@ -15,13 +16,10 @@ from kvstore.gateways.redis.scripting.worker.pipes import receive, send
 
 def confine() -> None:
     """Limits memory, files, sockets and child processes, as a second barrier after sandbox.lua."""
-    if sys.platform != "win32":
-        import resource  # noqa: PLC0415
-
-        with suppress(ValueError):  # macOS has no such limit
-            resource.setrlimit(resource.RLIMIT_AS, (PROCESS_BYTES_MAX, PROCESS_BYTES_MAX))
-        for name in ("CORE", "FSIZE", "NOFILE", "NPROC"):
-            resource.setrlimit(getattr(resource, f"RLIMIT_{name}"), (0, 0))
+    with suppress(ValueError):  # macOS has no such limit
+        resource.setrlimit(resource.RLIMIT_AS, (PROCESS_BYTES_MAX, PROCESS_BYTES_MAX))
+    for name in ("CORE", "FSIZE", "NOFILE", "NPROC"):
+        resource.setrlimit(getattr(resource, f"RLIMIT_{name}"), (0, 0))
 
 
 def main(cpu_s_max: float) -> None:

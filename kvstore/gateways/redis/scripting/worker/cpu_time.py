@@ -6,16 +6,13 @@ That works even while C code runs, or after the gateway has died.
 from __future__ import annotations
 
 import signal
-import sys
 
 
 def limit_cpu_time(seconds: float) -> None:
     """Allows this process `seconds` of CPU time from now on."""
-    if sys.platform != "win32":
-        signal.setitimer(signal.ITIMER_PROF, seconds)
+    signal.setitimer(signal.ITIMER_PROF, seconds)
 
 
 def extend_cpu_time(seconds: float) -> None:
     """Adds `seconds` to the CPU time that is left."""
-    if sys.platform != "win32":
-        limit_cpu_time(signal.getitimer(signal.ITIMER_PROF)[0] + seconds)
+    limit_cpu_time(signal.getitimer(signal.ITIMER_PROF)[0] + seconds)
