@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore.gateways.redis.core.buffer import KEEP_TTL, TransactionBuffer, TtlMs
 from kvstore.gateways.redis.core.layout import ValueType, pack_value, unpack_value
 from kvstore.gateways.redis.core.reads import KEYS_PER_TURN
 from kvstore.gateways.redis.core.replies import NULL_ARRAY, Reply, wrong_type
 from kvstore.gateways.redis.tree.collection import StoredCollection
+
+_UNSAVED_MAX: Final = 64
+"""The most collections that consecutive commands keep open."""
 
 
 class TypedValue(NamedTuple):
@@ -153,6 +156,16 @@ class RedisTransaction:
         payload = changed.save()
         await self.store.check_size(changed.largest_page_bytes, "element")
         await self.put(key, kind, payload, KEEP_TTL if changed.exists else None)
+
+    async def begin_command(self, *, defers_save: bool) -> None:
+        """Prepares the next command of a MULTI, a pipeline or a script.
+
+        With `defers_save`, the command may use and extend `unsaved`. Any other command finds all
+        changes in the buffer. Call `save_deferred` after the last command.
+        """
+        self.defers_saves = defers_save
+        if self.unsaved and (not defers_save or len(self.unsaved) >= _UNSAVED_MAX):
+            await self.save_deferred()
 
     async def save_deferred(self) -> None:
         """Writes the collections in `unsaved` to their keys."""

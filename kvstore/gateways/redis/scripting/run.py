@@ -7,6 +7,7 @@ from typing import Final
 import structlog
 
 from kvstore.gateways.redis.core.command import CommandCall, CommandFlag, CommandTable
+from kvstore.gateways.redis.core.reads import LARGE_BYTES_MIN
 from kvstore.gateways.redis.core.replies import (
     LimitExceeded,
     RedisError,
@@ -56,6 +57,7 @@ class ScriptRun:
         self._savepoint = txn.buffer.savepoint()
         self._messages = len(txn.buffer.messages)
         self._published_bytes = 0
+        self._unsaved_bytes = 0
         self._keys: list[bytes] = []
         self._read_databases: set[int] = set()
 
@@ -80,11 +82,13 @@ class ScriptRun:
                     write = _log.warning if level == 3 else _log.info if level == 2 else _log.debug
                     write("a script says", script=sha1, line=line.decode(errors="replace"))
                 case WorkerMessageKind.FAILED, message, line:
+                    await self._txn.save_deferred()
                     where = f"script: {sha1}, on @user_script:{line}."
                     return RedisError(f"{decode_text(message)} {where}")
                 case WorkerMessageKind.INVALID, message:
                     raise _compile_error(message)
                 case _, result:
+                    await self._txn.save_deferred()
                     return from_script(result)
 
     async def _call(self, words: list[bytes]) -> Reply:
@@ -102,6 +106,7 @@ class ScriptRun:
         buffer = self._txn.buffer
         if CommandFlag.READONLY in call.command.flags:
             self._track_declared_keys()
+        await self._txn.begin_command(defers_save=self._may_defer_save(call))
         reply = await call.run(self._txn)
         if isinstance(reply, LimitExceeded):
             raise reply
@@ -111,6 +116,17 @@ class ScriptRun:
         if buffer.written_bytes + self._published_bytes > limits.WRITTEN_BYTES_MAX:
             raise script_stopped_error(f"it has written {limits.WRITTEN_BYTES_MAX >> 20} MiB")
         return reply
+
+    def _may_defer_save(self, call: CommandCall) -> bool:
+        """Returns whether `call` may leave its collection open for the script's next commands.
+
+        The limits on memory count only saved collections, so the open ones may grow only so much.
+        """
+        self._unsaved_bytes += sum(map(len, call.arguments))
+        if CommandFlag.ADDS in call.command.flags and self._unsaved_bytes < LARGE_BYTES_MIN:
+            return True
+        self._unsaved_bytes = 0
+        return False
 
     def _track_declared_keys(self) -> None:
         """Tracks all of the script's KEYS once it runs any read-only command, as Redis 7.0 does."""

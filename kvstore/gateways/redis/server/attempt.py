@@ -28,8 +28,6 @@ from kvstore.gateways.redis.server.job import (
 from kvstore.gateways.redis.server.limits import SHARED_BYTES_MAX, SHARED_CALLS_MAX
 
 _ARRIVAL: Final = attrgetter("work.arrival")
-_UNSAVED_MAX: Final = 64
-"""The most collections that the commands of a job keep open."""
 
 
 class KeysInUse(Exception):
@@ -244,9 +242,7 @@ class Attempt:
         work, buffer = job.work, self.buffer
         replies: list[Reply] = []
         for call in work.calls:
-            txn.defers_saves = self._may_defer_save(job, call)
-            if txn.unsaved and (not txn.defers_saves or len(txn.unsaved) >= _UNSAVED_MAX):
-                await txn.save_deferred()
+            await txn.begin_command(defers_save=self._may_defer_save(job, call))
             before = buffer.savepoint() if work.is_pipeline else savepoint
             reply = await call.run(txn)
             if work.is_multi and isinstance(reply, LimitExceeded):
