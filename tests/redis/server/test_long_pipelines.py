@@ -1,53 +1,13 @@
-"""Commands that keep their collections open give the same results as single commands."""
+"""Long pipelines take few commits, and give the same results as single commands."""
 
 from __future__ import annotations
-
-import random
 
 import pytest
 
 from kvstore.gateways.redis.server.gateway import RedisGateway
+from tests.redis.additions import READS, random_commands
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
-
-ADDING = [
-    "HSET hash {member} {n}",
-    "HSETNX hash {member} x",
-    "HINCRBY hash {member} 1",
-    "SADD set {member}",
-    "ZADD sorted {n} {member}",
-    "ZINCRBY sorted inf {member}",
-    "ZINCRBY sorted -inf {member}",
-    "RPUSH list {member}",
-    "LPUSH {key} {member}",
-    "XADD log MAXLEN 60 {n} f {member}",
-    "XADD log 1 f v",
-]
-OTHERS = [
-    "LPOP list 9",
-    "HLEN hash",
-    "ZPOPMIN sorted",
-    "COPY list copy REPLACE",
-    "EXPIRE {key} 999",
-]
-READS = [
-    "HGETALL hash",
-    "SMEMBERS set",
-    "ZRANGE sorted 0 -1 WITHSCORES",
-    "LRANGE list 0 -1",
-    "LRANGE copy 0 -1",
-    "XRANGE log - +",
-]
-
-
-def random_commands(seed: int) -> list[str]:
-    rng = random.Random(seed)
-    return [
-        rng.choice(OTHERS if rng.random() < 0.03 else ADDING).format(
-            n=n, member=f"{rng.randrange(100):0200}", key=rng.choice(["list", "list", "hash"])
-        )
-        for n in range(1, 1000)
-    ]
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -80,3 +40,46 @@ async def test_a_multi_of_many_commands_on_one_key_may_outlast_the_timeout(
     kv.latency_s = 6
     replies = await peer.pipeline("MULTI", *["RPUSH list a"] * 3000, "EXEC")
     assert replies[-1] == list(range(1, 3001))
+
+
+def pipeline_of(command: str, length: int) -> list[str]:
+    return [
+        command.format(n=n, keys=" ".join(f"{n}:{i} v" for i in range(10))) for n in range(length)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("commands", "transactions"),
+    [
+        (pipeline_of("SET {n} v", 1024), 1),
+        (pipeline_of("SET {n} v EX 100", 1026), 2),
+        (pipeline_of("INCR {n}", 4096), 4),
+        (pipeline_of("GET {n}", 1024), 4),
+        (pipeline_of("APPEND {n} v", 1024), 4),
+        (pipeline_of("MSET {keys}", 306), 3),
+        ([*pipeline_of("SET {n} v", 1000), "MSET " + " ".join(pipeline_of("m{n} v", 1500))], 2),
+        (pipeline_of("SET {n} " + "v" * 4096, 1000), 4),
+    ],
+    ids=lambda each: each if isinstance(each, int) else f"{len(each)} {each[-1][:15]}",
+)
+async def test_only_small_writes_share_a_transaction_by_the_thousand(
+    gateway: RedisGateway, peer: Peer, commands: list[str], transactions: int
+) -> None:
+    replies = await peer.pipeline(*commands)
+    assert set(replies) <= {"OK", 1, None}
+    assert gateway.shared.statistics.transactions == transactions
+
+
+async def test_keyspace_events_do_not_make_a_pipeline_too_large_to_share(
+    gateway: RedisGateway, peer: Peer
+) -> None:
+    assert await peer("CONFIG SET notify-keyspace-events EA") == "OK"
+    before = gateway.shared.statistics.transactions
+    assert await peer.pipeline(*pipeline_of("SET {n} v EX 100", 1024)) == ["OK"] * 1024
+    assert gateway.shared.statistics.transactions - before == 4
+
+
+async def test_a_pipeline_keeps_its_order_from_one_transaction_to_the_next(peer: Peer) -> None:
+    commands = ["GET n" if n % 7 == 0 else "INCR n" for n in range(1, 3000)]
+    counts = [n - n // 7 for n in range(1, 3000)]
+    assert list(map(int, await peer.pipeline(*commands))) == counts

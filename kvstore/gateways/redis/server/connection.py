@@ -17,6 +17,7 @@ from kvstore.gateways.redis.server import limits
 from kvstore.gateways.redis.server.commands.tracking import begin_request
 from kvstore.gateways.redis.server.execution import (
     can_share_transaction,
+    pipeline_weight,
     run_command,
     run_pipelined,
 )
@@ -377,17 +378,20 @@ class RedisConnection(asyncio.Protocol):
 
     def _batch_pipelined(self, first: CommandCall) -> list[CommandCall]:
         """Returns `first` and the pipelined commands after it that can share its transaction."""
-        calls, size = [first], self._parser.request_bytes
-        if can_share_transaction(self._session, first):
-            while len(calls) < limits.SHARED_CALLS_MAX and size < limits.SHARED_BYTES_MAX:
-                request = self._next_request()
-                if not isinstance(request, CommandCall) or not can_share_transaction(
-                    self._session, request
-                ):
-                    self._deferred_request = request
-                    break
-                calls.append(request)
-                size += self._parser.request_bytes
+        session, calls, size = self._session, [first], self._parser.request_bytes
+        if not can_share_transaction(session, first):
+            return calls
+        weight = pipeline_weight(session, first)
+        while size < limits.SHARED_BYTES_MAX:
+            request = self._next_request()
+            if isinstance(request, CommandCall) and can_share_transaction(session, request):
+                weight += pipeline_weight(session, request)
+                if weight <= limits.PIPELINED_KEYS_MAX:
+                    calls.append(request)
+                    size += self._parser.request_bytes
+                    continue
+            self._deferred_request = request
+            break
         return calls
 
     async def _send(self, calls: list[CommandCall], replies: list[Reply]) -> None:

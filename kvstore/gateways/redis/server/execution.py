@@ -19,7 +19,12 @@ from kvstore.gateways.redis.server.failures import (
     is_outcome_unknown,
 )
 from kvstore.gateways.redis.server.job import JobReplies, JobRequest, JobResult, TooSlowToShare
-from kvstore.gateways.redis.server.limits import QUEUED_MAX, REQUEST_BYTES_MAX
+from kvstore.gateways.redis.server.limits import (
+    PIPELINED_KEYS_MAX,
+    QUEUED_MAX,
+    REQUEST_BYTES_MAX,
+    SHARED_CALLS_MAX,
+)
 from kvstore.gateways.redis.server.session import MultiQueue, RedisSession
 from kvstore.gateways.redis.server.stream_ends import StreamEnds
 from kvstore.gateways.redis.server.users import login_required
@@ -31,6 +36,7 @@ _SUBSCRIBING: Final = frozenset(
 )
 _ALLOWED_WHILE_SUBSCRIBED: Final = _SUBSCRIBING | {"PING", "QUIT", "RESET"}
 _UNSHARED_FLAGS: Final = CommandFlag.CONNECTION | CommandFlag.BLOCKING | CommandFlag.ALONE
+_SMALL_WRITES: Final = frozenset({"SET", "SETEX", "PSETEX", "INCR", "INCRBY", "DECR", "DECRBY"})
 _ARRIVALS: Final = itertools.count(1)
 _HALF_CLOSE_S: Final = 0.1
 """For this long, a blocking command still runs for a client that has ended its input."""
@@ -45,6 +51,18 @@ def can_share_transaction(session: RedisSession, call: CommandCall) -> bool:
         and not session.subscriptions
         and not (session.tracker is not None and session.tracker.has_exception)
     )
+
+
+def pipeline_weight(session: RedisSession, call: CommandCall) -> int:
+    """Returns how much of `PIPELINED_KEYS_MAX` a command takes.
+
+    Most commands count as several keys, because they may read large values, change pages or publish
+    events, all of which the transaction keeps in memory.
+    """
+    is_small = (
+        call.command.name in _SMALL_WRITES and not session.user.store.notified[session.database]
+    )
+    return max(len(call.keys), 1 if is_small else PIPELINED_KEYS_MAX // SHARED_CALLS_MAX)
 
 
 async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list[Reply]:

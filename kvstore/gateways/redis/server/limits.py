@@ -33,5 +33,11 @@ CONNECTIONS_MAX_DEFAULT: Final = 10_000
 TOKENS_MAX: Final = 256
 """The most distinct login tokens in use. Each token has its own connections to the nodes."""
 SHARED_CALLS_MAX: Final = 256
-"""The most commands that the gateway batches into one transaction outside of MULTI."""
+"""The most commands that share one transaction outside of MULTI, apart from small writes."""
+PIPELINED_KEYS_MAX: Final = 1024
+"""The most keys that the commands of a pipeline name in one transaction.
+
+A pipeline of small writes may have that many commands. A commit costs each partition far more than
+a key does, so the nodes spend little more on such a pipeline than on one MSET.
+"""
 SHARED_BYTES_MAX: Final = 1 << 20
