@@ -17,9 +17,19 @@ ADDING = [
     "XADD log MAXLEN 60 {n} f {member}",
     "XADD log 1 f v",
 ]
+LOOKUPS = [
+    "HGET hash {member}",
+    "HEXISTS {key} {member}",
+    "HLEN hash",
+    "LLEN list",
+    "SISMEMBER set {member}",
+    "SCARD set",
+    "ZSCORE sorted {member}",
+    "ZCARD sorted",
+]
 OTHERS = [
     "LPOP list 9",
-    "HLEN hash",
+    "HKEYS hash",
     "ZPOPMIN sorted",
     "COPY list copy REPLACE",
     "EXPIRE {key} 999",
@@ -37,7 +47,7 @@ READS = [
 def random_commands(seed: int) -> list[str]:
     rng = random.Random(seed)
     return [
-        rng.choice(OTHERS if rng.random() < 0.03 else ADDING).format(
+        rng.choice(OTHERS if rng.random() < 0.03 else ADDING * 2 + LOOKUPS).format(
             n=n, member=f"{rng.randrange(100):0200}", key=rng.choice(["list", "list", "hash"])
         )
         for n in range(1, 1000)

@@ -40,7 +40,7 @@ async def test_a_script_equals_its_single_commands(
     assert stored[0] == stored[1]
 
 
-async def test_a_run_of_additions_encodes_its_collection_twice(
+async def test_a_run_of_additions_and_lookups_encodes_its_collection_twice(
     peer: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def save(collection: StoredCollection) -> Any:
@@ -49,7 +49,8 @@ async def test_a_run_of_additions_encodes_its_collection_twice(
 
     saves, real_save = [], StoredCollection.save
     monkeypatch.setattr(StoredCollection, "save", save)
-    await peer("EVAL", PUSHES, 0)
+    script = "for i = 1, 300 do redis.call('rpush', 'list', redis.call('llen', 'list')) end"
+    await peer("EVAL", script, 0)
     assert (len(saves), await peer("LLEN list")) == (2, 300), "when it is new, and at the end"
 
 

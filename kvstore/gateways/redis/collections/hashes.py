@@ -32,25 +32,25 @@ async def _set_fields(txn: RedisTransaction, arguments: list[bytes], command: st
     return added
 
 
-@group.command("HSET", -4, CommandFlag.WRITE | CommandFlag.ADDS)
+@group.command("HSET", -4, CommandFlag.WRITE | CommandFlag.KEEPS_OPEN)
 async def _hset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _set_fields(txn, arguments, "HSET")
 
 
-@group.command("HMSET", -4, CommandFlag.WRITE | CommandFlag.ADDS)
+@group.command("HMSET", -4, CommandFlag.WRITE | CommandFlag.KEEPS_OPEN)
 async def _hmset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     await _set_fields(txn, arguments, "HMSET")
     return OK
 
 
-@group.command("HSETNX", 4, CommandFlag.WRITE | CommandFlag.ADDS)
+@group.command("HSETNX", 4, CommandFlag.WRITE | CommandFlag.KEEPS_OPEN)
 async def _hsetnx(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if await _get(txn, arguments) is not None:
         return 0
     return await _set_fields(txn, arguments, "HSETNX")
 
 
-@group.command("HINCRBY", 4, CommandFlag.WRITE | CommandFlag.ADDS)
+@group.command("HINCRBY", 4, CommandFlag.WRITE | CommandFlag.KEEPS_OPEN)
 async def _hincrby(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, field, increment = arguments[0], arguments[1], parse_int(arguments[2])
     fields = await load(txn, key, RedisHash)
@@ -84,7 +84,7 @@ async def _hdel(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return removed
 
 
-@group.command("HGET", 3, CommandFlag.READONLY)
+@group.command("HGET", 3, CommandFlag.READONLY | CommandFlag.KEEPS_OPEN)
 async def _hget(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _get(txn, arguments)
 
@@ -93,7 +93,7 @@ async def _get(txn: RedisTransaction, arguments: list[bytes]) -> bytes | None:
     return await (await load(txn, arguments[0], RedisHash)).get(arguments[1])
 
 
-@group.command("HEXISTS", 3, CommandFlag.READONLY)
+@group.command("HEXISTS", 3, CommandFlag.READONLY | CommandFlag.KEEPS_OPEN)
 async def _hexists(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return int(await _get(txn, arguments) is not None)
 
@@ -110,7 +110,7 @@ async def _hmget(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return [found.get(field) for field in arguments[1:]]
 
 
-@group.command("HLEN", 2, CommandFlag.READONLY)
+@group.command("HLEN", 2, CommandFlag.READONLY | CommandFlag.KEEPS_OPEN)
 async def _hlen(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return len(await load(txn, arguments[0], RedisHash))
 

@@ -22,7 +22,7 @@ _SEARCH_STEP_MAX: Final = 8192
 _REMOVAL_STEP: Final = 256
 
 
-@group.command("LLEN", 2, CommandFlag.READONLY)
+@group.command("LLEN", 2, CommandFlag.READONLY | CommandFlag.KEEPS_OPEN)
 async def _llen(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return len(await load(txn, arguments[0], RedisList))
 

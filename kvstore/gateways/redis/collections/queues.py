@@ -43,8 +43,8 @@ async def _push(
     return len(elements)
 
 
-group.command("LPUSH", -3, CommandFlag.ADDS)(partial(_push, at_end=False))
-group.command("RPUSH", -3, CommandFlag.ADDS)(partial(_push, at_end=True))
+group.command("LPUSH", -3, CommandFlag.KEEPS_OPEN)(partial(_push, at_end=False))
+group.command("RPUSH", -3, CommandFlag.KEEPS_OPEN)(partial(_push, at_end=True))
 group.command("LPUSHX", -3)(partial(_push, at_end=False, must_exist=True))
 group.command("RPUSHX", -3)(partial(_push, at_end=True, must_exist=True))
 

@@ -39,7 +39,7 @@ def _in_reply_order(members: Collection[bytes]) -> list[bytes]:
         return list(members)
 
 
-@group.command("SADD", -3, CommandFlag.WRITE | CommandFlag.ADDS)
+@group.command("SADD", -3, CommandFlag.WRITE | CommandFlag.KEEPS_OPEN)
 async def _sadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], RedisSet)
     if added := await members.add_all(arguments[1:]):
@@ -93,12 +93,12 @@ async def _srandmember(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return drawn if count else next(iter(drawn), None)
 
 
-@group.command("SCARD", 2, CommandFlag.READONLY)
+@group.command("SCARD", 2, CommandFlag.READONLY | CommandFlag.KEEPS_OPEN)
 async def _scard(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return len(await load(txn, arguments[0], RedisSet))
 
 
-@group.command("SISMEMBER", 3, CommandFlag.READONLY)
+@group.command("SISMEMBER", 3, CommandFlag.READONLY | CommandFlag.KEEPS_OPEN)
 async def _sismember(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return int(await (await load(txn, arguments[0], RedisSet)).has(arguments[1]))
 

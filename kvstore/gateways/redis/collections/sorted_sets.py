@@ -69,7 +69,10 @@ def _new_score(options: set[bytes], old: float | None, score: float) -> float | 
 
 
 @group.command(
-    "ZADD", -4, CommandFlag.WRITE | CommandFlag.ADDS, difference="A score of -0 is stored as 0."
+    "ZADD",
+    -4,
+    CommandFlag.WRITE | CommandFlag.KEEPS_OPEN,
+    difference="A score of -0 is stored as 0.",
 )
 async def _zadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await add_members(txn, arguments[0], *_parse_add(arguments[1:]))
@@ -99,7 +102,7 @@ async def add_members(
     return changed if b"CH" in options else len(members) - before
 
 
-@group.command("ZINCRBY", 4, CommandFlag.WRITE | CommandFlag.ADDS)
+@group.command("ZINCRBY", 4, CommandFlag.WRITE | CommandFlag.KEEPS_OPEN)
 async def _zincrby(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _zadd(txn, [arguments[0], b"INCR", *arguments[1:]])
 
@@ -113,12 +116,12 @@ async def _zrem(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return len(removed)
 
 
-@group.command("ZCARD", 2, CommandFlag.READONLY)
+@group.command("ZCARD", 2, CommandFlag.READONLY | CommandFlag.KEEPS_OPEN)
 async def _zcard(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return len(await load(txn, arguments[0], SortedSet))
 
 
-@group.command("ZSCORE", 3, CommandFlag.READONLY)
+@group.command("ZSCORE", 3, CommandFlag.READONLY | CommandFlag.KEEPS_OPEN)
 async def _zscore(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], SortedSet)
     return (await members.scores(arguments[1:])).get(arguments[1])

@@ -120,7 +120,10 @@ def _parse_new_id(data: bytes) -> tuple[int, int] | None:
 
 
 @group.command(
-    "XADD", -5, CommandFlag.ADDS, difference=f"`*` uses the gateway's clock. {_TRIM_DIFFERENCE}"
+    "XADD",
+    -5,
+    CommandFlag.KEEPS_OPEN,
+    difference=f"`*` uses the gateway's clock. {_TRIM_DIFFERENCE}",
 )
 async def _xadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     options = _TrimOptions()

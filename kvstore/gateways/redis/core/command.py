@@ -46,7 +46,7 @@ class CommandFlag(enum.Flag):
     """The command may be slow, so it gets its own transaction, except in MULTI or a script."""
     CONNECTION = enum.auto()
     """The command's function takes the connection instead of a transaction."""
-    ADDS = enum.auto()
+    KEEPS_OPEN = enum.auto()
     """The command uses only the collection under its first argument, never deletes that key, and
     fails only before its first change. So the collection may stay open for the next such command.
     """

@@ -123,7 +123,7 @@ class ScriptRun:
         The limits on memory count only saved collections, so the open ones may grow only so much.
         """
         self._unsaved_bytes += sum(map(len, call.arguments))
-        if CommandFlag.ADDS in call.command.flags and self._unsaved_bytes < LARGE_BYTES_MIN:
+        if CommandFlag.KEEPS_OPEN in call.command.flags and self._unsaved_bytes < LARGE_BYTES_MIN:
             return True
         self._unsaved_bytes = 0
         return False

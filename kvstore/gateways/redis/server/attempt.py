@@ -261,7 +261,7 @@ class Attempt:
     def _may_defer_save(self, job: CommandJob, call: CommandCall) -> bool:
         """Returns whether `call` may leave its collection open for the job's next commands."""
         work = job.work
-        if len(work.calls) == 1 or CommandFlag.ADDS not in call.command.flags:
+        if len(work.calls) == 1 or CommandFlag.KEEPS_OPEN not in call.command.flags:
             return False
         return work.is_multi or not self._has_waiters(
             self.buffer.store.layout.key(work.database, call.arguments[0])
