@@ -18,6 +18,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore.errors import ConfigurationError
+from kvstore.local.health import HealthProbe
 from kvstore.net.http2 import serving
 from kvstore.net.http2.connecting import connect
 from kvstore.net.http2.handler import Handler
@@ -250,6 +251,21 @@ async def test_a_caller_with_optional_tls_uses_plaintext_only_if_the_node_has_no
     assert (await direct_identity(plain, certs.of("n2", is_optional=True))).is_encrypted is False
     assert (await direct_identity(secure, certs.of("n2", is_optional=True))).node == "n2"
     assert "was not signed by a CA" in await direct_error(secure, strangers.of(is_optional=True))
+
+
+@pytest.mark.parametrize("serves", [False, True])
+async def test_a_health_check_uses_plaintext_only_if_tls_is_optional_and_the_node_has_none(
+    plain: IdentityServer, secure: IdentityServer, certs: Certs, strangers: Certs, serves: bool
+) -> None:
+    async def check(port: IdentityServer, tls: Tls) -> bool | None:
+        await port.server.set_serving(serving=serves)
+        return await asyncio.to_thread(HealthProbe(tls).check, port.address, 20)
+
+    assert await check(plain, certs.files()) is None
+    assert await check(plain, certs.files(is_optional=True)) is serves
+    assert await check(secure, certs.files(is_optional=True)) is serves
+    async with IdentityServer(certs.of("n1", is_optional=True)) as either:
+        assert await check(either, strangers.files(is_optional=True)) is None
 
 
 @contextmanager
