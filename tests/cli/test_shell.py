@@ -69,6 +69,13 @@ def test_a_script_keeps_bytes_that_are_not_text(shell: Shell) -> None:
     assert shell(b"put a \xe4\xff\n\xef\xbb\xbfget a").out.splitlines()[-1] == b"\xe4\xff"
 
 
+def test_a_byte_order_mark_changes_no_value_in_a_legacy_locale(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "getfilesystemencoding", lambda: "iso8859-1")
+    assert shell("\ufeffput a ä", "get a").out.splitlines()[-1] == "ä".encode()
+
+
 def test_a_line_of_damaged_utf_16_is_not_run(shell: Shell) -> None:
     finished = shell("put a 12".encode("utf-16")[:-1])
     assert (finished.code, finished.out) == (2, b"")
