@@ -48,6 +48,8 @@ def substitutes_for(
     end_s, call_s = time.monotonic() + timeout_s, min(timeout_s / 2, _CALL_S_MAX)
     if token and not tls:  # a token never goes to a guessed port in plaintext
         return {}
+    if isinstance(token, Path) and not token.is_file():  # the client would find a pipe empty
+        return {}
     while time.monotonic() < end_s:
         # The token of a node that is only slow must not go to other ports.
         if not (is_refused_locally(n1) if token else _is_silent(n1, tls, call_s / 2)):

@@ -6,8 +6,10 @@ The addresses of a test's own nodes stand in for the ports 7001 to 7003.
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import time
+from pathlib import Path
 
 import pytest
 
@@ -19,11 +21,13 @@ from kvstore.local import LocalCluster, substitutes
 from kvstore.local.health import HealthProbe
 from kvstore.security.tls import Tls
 from kvstore.system import machine
+from tests.support.certs import Certs
 from tests.support.slow_refusals.sitecustomize import delay_refusals
 
 pytestmark = pytest.mark.process
 
 CLOSED = "127.0.0.1:1"
+TOKEN = f"kvstore_{'0' * 16}_{'a' * 43}"
 
 
 @pytest.fixture
@@ -49,12 +53,16 @@ def test_commands_use_n2_and_n3_while_n1_is_down(
         n1, n2, n3 = cluster.addresses.values()
         default_ports(n1, n2, n3)
         assert command("put", "a", "1").err == ""
+        token = command("user", "token", "admin").out.decode().strip() if secure else None
         assert not substitutes._is_silent(n1, None, 60)  # even if n1 refuses plaintext
         cluster.kill("n1")
 
         notice = f"kvstore: n1 at {n1} is down; using n2 at {n2} and n3 at {n3}\n"
         read = command("get", "a")
         assert (read.code, read.out, read.err) == (0, b"1", notice)
+        if token:
+            found = substitutes.substitutes_for(n1, Tls(cluster.tls.ca), token, 60)
+            assert found == {"n2": n2, "n3": n3}
         standard_input(b"put b 2\nexport -\ncount\n")
         shell = command("shell", "--strict")
         assert (shell.code, shell.out[-2:], shell.err.count(notice)) == (0, b"2\n", 1)
@@ -116,8 +124,18 @@ def test_a_token_goes_to_no_other_node_if_n1_is_only_silent_or_without_tls(
     monkeypatch, silent, is_silent, tls
 ):
     monkeypatch.setattr(substitutes, "_ask_other_nodes", lambda *_: pytest.fail("it was sent"))
-    token = f"kvstore_{'0' * 16}_{'a' * 43}"
-    assert substitutes.substitutes_for(silent if is_silent else CLOSED, tls, token, 1) == {}
+    assert substitutes.substitutes_for(silent if is_silent else CLOSED, tls, TOKEN, 1) == {}
+
+
+def test_the_search_leaves_a_piped_token_to_the_client(default_ports, tmp_path):
+    """As in `--token-file <(pass kvstore)`, which can be read only once."""
+    default_ports(CLOSED, CLOSED, CLOSED)
+    reading, writing = os.pipe()
+    os.write(writing, TOKEN.encode())
+    os.close(writing)
+    with open(reading) as pipe:
+        substitutes.substitutes_for(CLOSED, Certs(tmp_path).files(), Path(f"/dev/fd/{reading}"), 60)
+        assert pipe.read() == TOKEN
 
 
 def test_the_timeout_limits_the_search(default_ports, silent):
