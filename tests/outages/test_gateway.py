@@ -10,12 +10,15 @@ from typing import Any
 import pytest
 
 from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.gateways.redis.server.limits import PIPELINED_KEYS_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.redis.server.conftest import Peer, encoded
 from tests.redis.server.test_read_only_waits import POPS
 from tests.simulation.stage import Stage, a_stage
 
 FILL = "RPUSH list a b", "ZADD sorted 1 a", "XADD log 1 f v"
+OVER_ONE_TRANSACTION = PIPELINED_KEYS_MAX + 50
+"""A pipeline of this many small writes has commands that wait for an earlier commit."""
 
 
 class Site:
@@ -239,17 +242,17 @@ def test_all_commands_run_that_were_sent_just_before_a_close(site: Site, outage_
 
 def test_a_gateway_that_reads_a_close_late_drops_nothing(site: Site) -> None:
     with site.outage():
-        site.send(*["INCR count"] * 600, closes_after_s=0.01)
+        site.send(*["INCR count"] * OVER_ONE_TRANSACTION, closes_after_s=0.01)
         site.stage.wait(0.005)
         site.program._loop.pause()
         site.stage.wait(1.5)
         site.program._loop.resume()
     site.stage.wait(6)
-    assert site.ask("GET count") == [b"600"]
+    assert site.ask("GET count") == [b"%d" % OVER_ONE_TRANSACTION]
 
 
 @pytest.mark.parametrize(
-    "commands", [["SET other 1"] * 300, ["SET other 1 NX"], ["MULTI", "GET a"]]
+    "commands", [["SET other 1"] * OVER_ONE_TRANSACTION, ["SET other 1 NX"], ["MULTI", "GET a"]]
 )
 def test_the_commands_of_a_client_that_gave_up_are_dropped(site: Site, commands: list[str]) -> None:
     with site.outage():
