@@ -14,7 +14,8 @@ from urllib.request import urlopen
 import pytest
 
 from kvstore.cli.exits import run_reporting_errors
-from kvstore.cli.service import abort_on_sigterm, as_service, restart_on_temporary_problems
+from kvstore.cli.service import as_service, restart_on_temporary_problems
+from kvstore.cli.signals import abort_on_sigterm
 from kvstore.errors import CannotStartYet, ConfigurationError, ResourceExhausted
 from kvstore.server.metrics.services import MirrorMetrics
 

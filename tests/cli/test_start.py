@@ -36,9 +36,11 @@ def test_the_health_check_loads_neither_the_client_nor_protobuf(cluster):
 
 
 @pytest.mark.process
-def test_commands_on_keys_load_no_slow_package(cluster):
-    for words in (("put", "start", "1"), ("get", "start"), ("scan", "--prefix", "start")):
-        assert not modules_of(cluster, *words) & SLOW, words
+def test_everyday_commands_load_no_slow_package(cluster, tmp_path):
+    on_keys = ["put start 1", "get start", "scan --prefix start"]
+    on_files = [f"export {tmp_path}/a.jsonl --prefix start", f"backup {tmp_path}/a.backup"]
+    for line in (*on_keys, *on_files):
+        assert not modules_of(cluster, *line.split()) & SLOW, line
 
 
 @pytest.mark.process

@@ -12,7 +12,7 @@ from kvstore import AsyncClient, KVStoreError
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output
 from kvstore.cli.progress import progress
-from kvstore.cli.service import abort_on_sigterm
+from kvstore.cli.signals import abort_on_sigterm
 from kvstore.client.outcomes import after_earlier_steps
 from kvstore.codec.text import counted, to_cell
 from kvstore.console.printing import (
