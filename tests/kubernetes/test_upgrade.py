@@ -12,7 +12,7 @@ import pytest
 
 from kvstore.cluster.levels import LEVEL
 from tests.deploy.chart.rendering import CHART, ROOT
-from tests.kubernetes.namespace import WAIT, image_values, required, temporary_namespace, until
+from tests.kubernetes.namespace import image_values, required, temporary_namespace, until
 from tests.kubernetes.writer import Plan
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
@@ -33,6 +33,11 @@ def released_chart(tmp_path: Path) -> Path:
     subprocess.run(["git", "archive", "--prefix=chart/", "-o", archive, tree], cwd=ROOT, check=True)
     subprocess.run(["tar", "-xf", archive], cwd=tmp_path, check=True)
     return tmp_path / "chart"
+
+
+def last_exit_code(release, pod):
+    path = "{.status.containerStatuses[0].lastState.terminated.exitCode}"
+    return int(release.kubectl("get", "pod", pod, "-o", f"jsonpath={path}") or 0)
 
 
 def test_an_upgrade_and_a_rollback_under_a_memory_quota_lose_no_write(released_chart: Path) -> None:
@@ -61,7 +66,13 @@ def test_an_upgrade_and_a_rollback_under_a_memory_quota_lose_no_write(released_c
         until(lambda: "kvstore-3 " in release.kvstore("nodes"), "kvstore-3 has joined")
         release.roll_back(replicaCount=3)
         assert "kvstore-3 " not in release.kvstore("nodes")
-        release.shell(f"helm rollback kvstore 1 --no-hooks --wait {WAIT}")
+
+        # The feature level has risen, so the old release refuses the data of the first pod it gets.
+        release.shell("helm rollback kvstore 1")
+        until(lambda: last_exit_code(release, "kvstore-2") == 2, "the old release has refused")
+        release.check_writes()
+        release.roll_back()
+        release.wait_for_rollout()
         release.check_writes()
 
 
