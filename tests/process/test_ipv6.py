@@ -6,6 +6,7 @@ address has four parts instead of two.
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -40,9 +41,9 @@ async def test_clients_and_commands_reach_a_node(endpoint: str, command: Command
         assert await client.get("city") == b"Bremen"
     with Client(endpoint, timeout_s=60) as kv:
         assert [kv.get("city") for _ in range(20)] == [b"Bremen"] * 20  # by the thread's own socket
-    assert (
-        command("get", "city", f"--endpoints={endpoint}", "--timeout=60").out.strip() == b"Bremen"
-    )
+    options = f"--endpoints={endpoint}", "--timeout=60"
+    assert (await asyncio.to_thread(command, "get", "city", *options)).out == b"Bremen"
+    assert command("health", *options).code == 0
 
 
 @pytest.mark.parametrize(("listen", "hosts"), [("[::1]", ["::1"]), ("[::]", ["::1", HOST])])

@@ -105,9 +105,9 @@ def test_a_restore_says_that_the_backup_ends_before_the_chosen_time(command, rec
 def test_verify_notices_another_value_of_a_key_with_a_ttl(
     command, source, target, at_source, at_target, tmp_path, monkeypatch
 ):
-    async def overwrite_and_summarize(client):
+    async def overwrite_and_summarize(client, advance):
         await client.put("session", "other", ttl=3600)
-        return await summarize(client)
+        return await summarize(client, advance)
 
     summarize = restore_jobs.summarize_cluster
     monkeypatch.setattr(restore_jobs, "summarize_cluster", overwrite_and_summarize)

@@ -7,21 +7,21 @@ import census_probe
 
 LOWERED_LIMITS = {
     "serve": {
-        "storage.state.sessions.SESSIONS_MAX": 16,
-        "replica.watch.recent_changes.REVISIONS": 8,
-        "storage.engine.rocks_engine._DELETED_MAX": 8,
-        "storage.engine.rocks_engine._INFO_LOG_BYTES_MAX": 32 << 10,
-        "storage.engine.rocks_engine._MANIFEST_BYTES_MAX": 16 << 10,
-        "storage.apply.header_cache._ENTRY_BYTES": 2 << 20,  # so that few entries fill the cache
+        "server.storage.state.sessions.SESSIONS_MAX": 16,
+        "server.replica.watch.recent_changes.REVISIONS": 8,
+        "server.storage.engine.rocks_engine._DELETED_MAX": 8,
+        "server.storage.engine.rocks_engine._INFO_LOG_BYTES_MAX": 32 << 10,
+        "server.storage.engine.rocks_engine._MANIFEST_BYTES_MAX": 16 << 10,
+        "server.storage.apply.header_cache._ENTRY_BYTES": 2 << 20,  # so few entries fill the cache
     },
     "redis": {
-        "redis.scripting.limits.CACHED_BYTES_MAX": 2000,
-        "redis.tree.cache._ROOTS_MAX": 4,
-        "redis.tree.cache._OBJECT_BYTES": 128 << 10,  # likewise
-        "redis.core.recent.CACHE_BYTES": 2000,
-        "redis.server.session.HELD_SCRIPTS_MAX": 4,
+        "gateways.redis.scripting.limits.CACHED_BYTES_MAX": 2000,
+        "gateways.redis.tree.cache._ROOTS_MAX": 4,
+        "gateways.redis.tree.cache._OBJECT_BYTES": 128 << 10,  # likewise
+        "gateways.redis.core.recent.CACHE_BYTES": 2000,
+        "gateways.redis.server.session.HELD_SCRIPTS_MAX": 4,
     },
-    "http": {"http.limits.TOKENS_MAX": 3},
+    "http": {"gateways.http.limits.TOKENS_MAX": 3},
     "backup": {},
     "mirror": {},
 }
