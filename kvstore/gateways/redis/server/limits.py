@@ -38,6 +38,6 @@ PIPELINED_KEYS_MAX: Final = 1024
 """The most keys that the commands of a pipeline name in one transaction.
 
 A pipeline of small writes may have that many commands. A commit costs each partition far more than
-a key does, so the nodes spend little more on such a pipeline than on one MSET.
+a key does, so the fewer commits a pipeline takes, the less the nodes spend on it.
 """
 SHARED_BYTES_MAX: Final = 1 << 20
