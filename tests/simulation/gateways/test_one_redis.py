@@ -82,6 +82,28 @@ def test_no_tool_copies_the_counts_and_their_renewals_cause_no_increment(stage):
     assert tool.run(increments.has_changes())
 
 
+def test_a_renewed_lease_is_no_rollback_for_a_position_that_has_it_as_a_witness(stage):
+    """The mirrors and backups of 0.15.0 follow the leases, and so save such positions."""
+    gateway, tool = Gateway(stage), stage.program()
+    former, current = Increments(tool.kv), Increments(tool.kv, ignores=is_gateway_state)
+
+    async def next_increment(increments):
+        async with increments.mark() as mark:
+            keys = [entry.key async for entries in mark.changes() for entry in entries]
+            increments.advance(mark)
+        return keys
+
+    tool.run(former.start())
+    subscribe(gateway, "news")
+    tool.run(next_increment(former))
+    assert any(b"/lease/" in each.key for each in former.position.witnesses)
+    tool.run(current.start(former.position))
+    for key in "ab":
+        stage.wait(12)
+        gateway.ask(f"SET {key} 1")
+        assert tool.run(next_increment(current)) == [f"redis/0/{key}".encode()]
+
+
 @pytest.mark.parametrize("others", [0, 1, 40])
 def test_exec_fails_if_and_only_if_a_watched_lock_was_taken_and_released(stage, others):
     watcher, other = Gateway(stage), Gateway(stage)

@@ -168,6 +168,7 @@ class Increments:
         self._client = client
         self._core = client._core
         self._prefix = prefix
+        self._ignores = ignores
         self._changed = ChangedKeys(client, prefix, lambda change: not ignores(change.key))
 
     async def start(self, since: Position | None = None) -> None:
@@ -239,7 +240,9 @@ class Increments:
             await self._catch_up(mark.revisions)
             found = await all_or_first_error(mark.read(e.key) for e in self.position.witnesses)
             for witness, entry in zip(self.position.witnesses, found, strict=True):
-                witness.require_intact(entry.record, may_have_changed=witness.key in self._changed)
+                # Nobody notes the changes of an ignored key, so it may always have changed.
+                may_have_changed = witness.key in self._changed or self._ignores(witness.key)
+                witness.require_intact(entry.record, may_have_changed=may_have_changed)
             yield mark
         finally:
             await views.close()
