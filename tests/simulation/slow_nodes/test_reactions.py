@@ -204,11 +204,7 @@ def test_a_slow_leader_stays_if_the_election_would_need_a_slow_disk(fault):
     [
         Fault("slow disk", 0, 0.4),
         Fault("slow CPU", 0, 0.007),
-        pytest.param(
-            Fault("slow CPU", 0, 0.01),
-            id="less slow CPU",
-            marks=pytest.mark.xfail(reason="the reaction gains only 8%"),
-        ),
+        pytest.param(Fault("slow CPU", 0, 0.01), id="less slow CPU"),
     ],
     ids=lambda each: each.kind,
 )
