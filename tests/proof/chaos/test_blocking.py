@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client, KVStoreError
-from kvstore.client.sync.direct import DirectSockets
+from kvstore.net.http2.blocking import BlockingConnection
 from kvstore.proof.chaos.blocking import BLOCKING_WORKLOADS
 from kvstore.proof.chaos.load import ChaosLoad
 from kvstore.proof.chaos.local_target import LocalTarget
@@ -31,7 +31,7 @@ async def test_blocking_clients_are_recorded_and_cut_off(
         method = getattr(owner, name)
         monkeypatch.setattr(owner, name, lambda *args: calls.update([name]) or method(*args))
 
-    count(DirectSockets, "send_section")
+    count(BlockingConnection, "call")  # a compiled class would not see the patch
     count(Client, "__exit__")
     target, recorder = LocalTarget(nodes=1, partitions=1), ChaosRecorder(tmp_path)
     workloads = [WORKLOADS[name](b"") for name in sorted(BLOCKING_WORKLOADS)]
@@ -44,7 +44,7 @@ async def test_blocking_clients_are_recorded_and_cut_off(
         )
         load.start()
         cleanup.push_async_callback(load.stop)
-        await until(lambda: calls["send_section"] > 20 and calls["__exit__"] > 5, every_s=0.05)
+        await until(lambda: calls["call"] > 20 and calls["__exit__"] > 5, every_s=0.05)
         await load.stop()
         assert load.failure is None
         await target.cut_off("n1")
