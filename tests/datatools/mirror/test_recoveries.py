@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+
 import pytest
 
 from kvstore import Client, LocalCluster
@@ -14,9 +16,10 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 def test_a_mirror_exits_when_its_source_is_recovered(command: Command) -> None:
     with LocalCluster(nodes=1, partitions=1) as source, LocalCluster(nodes=1) as standby:
         at = ("--endpoints", source.endpoints, "--timeout", "30")
-        with mirroring(*at, "--to", standby.endpoints) as mirror:
+        with mirroring(*at, "--to", standby.endpoints, stderr=subprocess.PIPE) as mirror:
             assert command("recover", "--rolled-back", "--yes", *at).code == 0
             assert mirror.wait(60) == 5
+            assert "the source was recovered" in mirror.stderr.read()
 
 
 def test_a_recovered_standby_follows_again_unless_programs_have_written_to_it(
