@@ -94,15 +94,17 @@ def test_commands_of_a_session_may_come_in_any_order() -> None:
     assert [partition.put(request_id(1, n)) for n in (1, 2, 3)] == [2, 3, 1]
 
 
-def test_results_below_the_lowest_sequence_are_dropped_and_never_reapplied() -> None:
-    partition = Partition()
+@pytest.mark.parametrize("kept", [1, 2, 3])
+def test_results_below_the_lowest_sequence_are_dropped_and_never_reapplied(kept: int) -> None:
+    partition, dropped = Partition(), 10 - kept
     for sequence in range(1, 11):
-        assert partition.put(request_id(1, sequence, lowest=max(1, sequence - 1))) == sequence
-    assert partition.kept == 2
-    assert partition.put(request_id(1, 8, lowest=8)) is CommandOutcome.FORGOTTEN
+        lowest = max(1, sequence + 1 - kept)
+        assert partition.put(request_id(1, sequence, lowest=lowest)) == sequence
+    assert partition.kept == kept
+    assert partition.put(request_id(1, dropped, lowest=dropped)) is CommandOutcome.FORGOTTEN
     partition.restart()
-    assert partition.put(request_id(1, 8, lowest=8)) is CommandOutcome.FORGOTTEN
-    assert partition.put(request_id(1, 9, lowest=1)) == 9
+    assert partition.put(request_id(1, dropped, lowest=dropped)) is CommandOutcome.FORGOTTEN
+    assert partition.put(request_id(1, dropped + 1, lowest=1)) == dropped + 1
     assert partition.state.revision == 10
 
 
