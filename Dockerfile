@@ -2,7 +2,7 @@
 
 # By default the image has the interpreted build, and takes a minute. --build-arg KVSTORE_FORM=compiled
 # gives 1.15 to 1.7 times the throughput, and adds five minutes whenever the source has changed.
-FROM python:3.11 AS build
+FROM python:3.14 AS build
 ARG KVSTORE_FORM=interpreted
 
 # If pip needs a mirror or other certificates, pass --build-arg PIP_INDEX_URL=… and so on. Do not
@@ -36,7 +36,7 @@ RUN case "$KVSTORE_FORM" in \
     && pip --python /opt/kvstore/bin/python install --no-cache-dir --no-deps "$package"
 
 # This image includes tzdata, which TZ needs.
-FROM python:3.11-slim
+FROM python:3.14-slim
 
 # The base image has no bytecode, and our user cannot write any: each start would compile it anew.
 RUN python -m compileall -q -x site-packages /usr/local/lib

@@ -1,6 +1,6 @@
-# `make` without a target lists the targets. Needs only make and Python 3.11 to 3.14.
+# `make` without a target lists the targets. Needs only make and Python 3.14.
 # The durations of the tests are those on two slow cores of 2 GHz.
-# To choose the interpreter: make test PYTHON=python3.14. By default, the first that is supported.
+# To choose the interpreter: make test PYTHON=/path/to/python. By default, the first that is supported.
 PYTHON ?=
 VENV := .venv
 BIN := $(VENV)/bin

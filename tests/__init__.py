@@ -65,7 +65,7 @@ docs/internals/testing.md explains the methods. This is the list of suites.
 Tests are skipped if a program is missing. `tests/install_programs.sh` installs Prometheus, Chromium
 and others as root on Debian, and SeaweedFS (for S3) and Helm with `micromamba`.
 
-The tests pass on Python 3.11 and 3.14. `make test PYTHON=python3.14` recreates `.venv` with that
+The tests need Python 3.14. `make test PYTHON=/path/to/python` recreates `.venv` with that
 interpreter. `PYTHONPATH=$PWD/tests/support/macos make test` imitates macOS, once the packages are
 installed.
 

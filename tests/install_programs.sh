@@ -32,7 +32,7 @@ elif [ ! -d "$node/node_modules/bullmq" ] || [ ! -d "$node/node_modules/@grpc/gr
     [ ! -d "$node/node_modules/compression" ] || [ ! -d "$node/node_modules/@redis/client" ]; then
     echo "-- installing BullMQ, node-redis, grpc-js and http-proxy"
     said=$(timeout 300 npm install --prefix "$node" --no-save --ignore-scripts --no-audit \
-        bullmq@6.9.0 ioredis@6.2.0 @grpc/grpc-js@1.14.7 @grpc/proto-loader@0.8.1 \
+        bullmq@6.9.14 ioredis@6.2.0 @grpc/grpc-js@1.14.7 @grpc/proto-loader@0.8.1 \
         compression@1.8.2 http-proxy@1.18.1 @redis/client@6.4.0 2>&1 </dev/null) ||
         echo "SKIPPED: tests that need BullMQ, node-redis, grpc-js or http-proxy: could not be installed: $(tail -n 1 <<<"$said")"
 fi

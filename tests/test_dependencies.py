@@ -13,7 +13,7 @@ PROJECT = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text
 @pytest.mark.parametrize(
     ("python", "system", "machine", "expected"),
     [
-        ("3.11", "linux", "x86_64", {"rocksdict", "uvloop", "moka-py"}),
+        ("3.14", "linux", "x86_64", {"rocksdict", "uvloop", "moka-py"}),
         ("3.14", "linux", "aarch64", {"rocksdict", "uvloop", "moka-py"}),
         ("3.14", "darwin", "arm64", {"rocksdict", "uvloop", "moka-py"}),
         ("3.15", "linux", "x86_64", {"uvloop", "moka-py"}),

@@ -11,7 +11,7 @@ fail() {
 
 # Identifies an installation of Python, or fails if nodes cannot run on it (see rocksdict's marker).
 identify() {
-    "$1" -c 'import os, sys; (3, 11) <= sys.version_info < (3, 15) or sys.exit(1)
+    "$1" -c 'import os, sys; sys.version_info[:2] == (3, 14) or sys.exit(1)
 print(os.path.realpath(sys.base_prefix), sys.version_info[:2])' 2>/dev/null
 }
 
@@ -19,13 +19,13 @@ if [ -n "$named" ]; then
     set -- "$named"
     problem="$named is not one"
 else
-    set -- "$venv/bin/python" .venv/bin/python python3 python3.14 python3.13 python3.12 python3.11 python
+    set -- "$venv/bin/python" .venv/bin/python python3 python3.14 python
     problem="none is in PATH"
 fi
 for python; do
     chosen=$(identify "$python") && break
-done || fail "kvstore needs Python 3.11 to 3.14, but $problem." \
-    "Install one with 'apt install python3-venv', 'brew install python@3.14' or 'uv python install 3.14'." \
+done || fail "kvstore needs Python 3.14, but $problem." \
+    "Install one with 'uv python install 3.14' or 'brew install python@3.14'." \
     "Then run make again, with PYTHON=/path/to/python if it is not in PATH."
 
 clear=
@@ -37,7 +37,7 @@ if [ -e "$venv/pyvenv.cfg" ]; then
     fi
 fi
 "$python" -c 'import ensurepip' 2>/dev/null ||
-    fail "$python cannot create a virtual environment. On Debian or Ubuntu: apt install python3-venv"
+    fail "$python cannot create a virtual environment. On Debian or Ubuntu: apt install python3.14-venv"
 if [ -n "$clear" ] && [ -z "$named" ]; then
     fail "The Python of $venv is unsupported or gone. To replace $venv, run make again with PYTHON=$python"
 fi

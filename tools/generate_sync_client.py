@@ -156,7 +156,6 @@ def render(target: Path, docstring: str, classes: Sequence[BlockingClass]) -> st
                 if module != target.stem
             ),
             *_imports(trees),
-            *dict.fromkeys(_type_variables(trees)),
             *(line for each in classes for line in _for_threads(each)),
         ]
     )
@@ -199,14 +198,6 @@ def _imports(trees: list[ast.Module]) -> Iterator[str]:
     ]
     if for_types:
         yield from ("if TYPE_CHECKING:", *for_types)
-
-
-def _type_variables(trees: list[ast.Module]) -> Iterator[str]:
-    for tree in trees:
-        for each in tree.body:
-            match each:
-                case ast.Assign(value=ast.Call(func=ast.Name(id="TypeVar"))):
-                    yield ast.unparse(each)
 
 
 def _methods(source: ast.ClassDef) -> Iterator[Function]:

@@ -18,7 +18,6 @@ jobs:
       fail-fast: false
       matrix:
         stage: [check, quick, slow, tools, upgrade, demo, containers, models, wheel]
-        python: ["3.11", "3.14"]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -28,7 +27,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
       # As root, to install programs and to create network namespaces and small disks.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run --strict ${{ matrix.stage }}

@@ -44,7 +44,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
       # As root, to install programs and to create network namespaces and small disks.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run --strict ${{ matrix.stage }}

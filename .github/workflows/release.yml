@@ -16,7 +16,6 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        python: [cp311, cp312, cp313, cp314]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
@@ -25,12 +24,12 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
+          python-version-file: .python-version
       - run: pip install build 'cibuildwheel>=3.2,<4'
       - run: UNPACK_ONLY=yes tools/build_wheel.sh dist
       - run: cibuildwheel build/unpacked --output-dir dist
         env:
-          CIBW_BUILD: ${{ matrix.python }}-manylinux_*
+          CIBW_BUILD: cp314-manylinux_*
           # The same variables and flags as in tools/build_wheel.sh.
           CIBW_ENVIRONMENT: >-
             HATCH_BUILD_HOOKS_ENABLE=1 HATCH_MYPYC_BUILD_DIR=/tmp/mypyc CPATH=/tmp/mypyc/build/kvstore
@@ -39,7 +38,7 @@ jobs:
           CIBW_TEST_COMMAND: sh {project}/tests/deploy/compiled_check.sh
       - uses: actions/upload-artifact@v5
         with:
-          name: wheel-${{ matrix.python }}-${{ matrix.runner }}
+          name: wheel-${{ matrix.runner }}
           path: dist/*.whl
 
   image:
@@ -67,9 +66,11 @@ jobs:
       options: --privileged # for the network namespace of the tests under Wine
     timeout-minutes: 60
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make python3-venv
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
-      - run: make test-${{ matrix.platform }}
+      # Debian 12 has only Python 3.11.
+      - run: micromamba create --yes --prefix /opt/python --channel conda-forge python=3.14
+      - run: make test-${{ matrix.platform }} PYTHON=/opt/python/bin/python

@@ -109,7 +109,7 @@ class Watchers:
         """Starts one more watcher and stops it again. Returns whether its watch was accepted."""
         try:
             task = await self._begin(number)
-        except (KVStoreError, CallFailed):
+        except KVStoreError, CallFailed:
             return False
         task.cancel()
         await asyncio.wait((task,))

@@ -192,6 +192,6 @@ def _peak_since_last(pid: int) -> int:
     try:
         peak = peak_bytes(pid)
         reset_peak(pid)
-    except (LookupError, OSError):
+    except LookupError, OSError:
         return 0
     return peak

@@ -13,7 +13,7 @@ from typing import Final
 from benchmarks.etcd.cluster import EtcdCluster
 from kvstore import LocalCluster
 
-Steps = Generator[str, None, None]
+Steps = Generator[str]
 _POLL_S: Final = 1.0
 
 

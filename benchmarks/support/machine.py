@@ -69,7 +69,7 @@ def revision() -> str:
     try:
         commit = _git(here, "describe", "--always")
         changes = _git(here, "status", "--porcelain", "--", ":/", ":(exclude)results")
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return version("kvstore")
     return f"{commit}-dirty" if changes else commit
 

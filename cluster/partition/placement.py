@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore.cluster.ids import GroupId, MemberId, NodeId, PartitionId, ReplicaId, member_of
 from kvstore.cluster.partition.hot_partitions import count_shared, separate
@@ -26,9 +26,6 @@ CAUGHT_UP_LAG_ENTRIES: Final = 1024
 within a round or two. A lag of zero would never be reached under steady writes."""
 
 _DIGITS: Final = re.compile("([0-9]+)")
-
-K = TypeVar("K", PartitionId, GroupId)
-M = TypeVar("M", bound=int)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +106,7 @@ def members_of(replicas: Sequence[ReplicaId]) -> tuple[MemberId, ...]:
     return tuple(member_of(replica, 0) for replica in replicas)
 
 
-def with_first(members: Sequence[M], leader: M) -> tuple[M, ...]:
+def with_first[M: int](members: Sequence[M], leader: M) -> tuple[M, ...]:
     """Returns `members` with `leader` moved to the front, and the others in the same order."""
     others = [member for member in members if member != leader]
     return (leader, *others)
@@ -182,7 +179,7 @@ def spread_leaders(
     }
 
 
-def drain_targets(
+def drain_targets[K: (PartitionId, GroupId)](
     me: ReplicaId, leads: Mapping[K, TransferCandidates], lag_max: int = CAUGHT_UP_LAG_ENTRIES
 ) -> list[tuple[K, ReplicaId]]:
     """Chooses a new leader for each group that node `me` leads, so that `me` can stop.

@@ -39,7 +39,7 @@ class _LoadedFiles:
 
         try:
             self._expiries = expiries_of(self._files)
-        except (ConfigurationError, ValueError):  # OpenSSL has accepted the files, and reads more
+        except ConfigurationError, ValueError:  # OpenSSL has accepted the files, and reads more
             self._expiries = []
 
     def expiries(self) -> list[CertificateExpiry]:

@@ -102,7 +102,7 @@ def abort_on_sigterm() -> Iterator[None]:
             stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, interrupt))
         try:
             yield
-        except (KeyboardInterrupt, asyncio.CancelledError):
+        except KeyboardInterrupt, asyncio.CancelledError:
             if not is_terminated:
                 raise
             raise SystemExit(_EXIT_TERMINATED) from None

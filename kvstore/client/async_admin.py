@@ -108,7 +108,7 @@ class AsyncAdmin(ClientBase[V]):
 
     async def backup(
         self, partition: int, *, timeout_s: float | None = None
-    ) -> AsyncGenerator[BackupEvent, None]:
+    ) -> AsyncGenerator[BackupEvent]:
         """Yields a point-in-time snapshot of one partition, for a backup.
 
         The snapshot includes every write that was acknowledged before the call. `timeout_s` applies

@@ -12,14 +12,12 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvstore.codec.read_level import U64_MAX
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import as_number, checked_int
-
-T = TypeVar("T")
 
 STALENESS_S_MAX: Final = 86_400.0
 
@@ -128,7 +126,7 @@ class Answer:
         return None if self.record is None else self.record.value
 
 
-class ReceiptFuture(Future[T]):
+class ReceiptFuture[T](Future[T]):
     """The future of an operation whose caller also wants to know who served it (a receipt)."""
 
     __slots__ = ("receipts",)

@@ -8,9 +8,11 @@ from collections.abc import Awaitable
 from itertools import chain
 from typing import Final
 
+from google.protobuf.message import Message
+
 from kvstore.client.transport.channel import Channel, ChannelAdapter, NodeChannel, OpenChannel
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.net.methods import Method, Q, R
+from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
 from kvstore.system.exposition import Labels, MetricKind, MetricValue, metric_lines
 from kvstore.system.histogram import Histogram
@@ -98,7 +100,9 @@ class _MeasuredChannel(ChannelAdapter):
         """Opens a tunnel like `DirectChannel.open_tunnel`, and measures its calls too."""
         return _MeasuredChannel(await super().open_tunnel(node_id), self._metrics)
 
-    def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+    def call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> Awaitable[R]:
         """Implements `Channel.call`: forwards the call and measures it."""
         name = method.name
         if isinstance(request, kv_pb2.BatchRequest) and request.kinds:
@@ -107,7 +111,7 @@ class _MeasuredChannel(ChannelAdapter):
         began_s = time.perf_counter()
         return self._measured(name, began_s, self._channel.call(method, request, timeout_s))
 
-    async def _measured(self, call: str, began_s: float, pending: Awaitable[R]) -> R:
+    async def _measured[R](self, call: str, began_s: float, pending: Awaitable[R]) -> R:
         metrics = self._metrics
         try:
             response = await pending

@@ -6,7 +6,7 @@ import asyncio
 import re
 from collections.abc import Awaitable, Iterable
 from copy import copy
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from kvstore.errors import (
     ClientClosed,
@@ -17,8 +17,6 @@ from kvstore.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-
-T = TypeVar("T")
 
 FINAL_ERRORS: Final = (
     ClientClosed,
@@ -40,7 +38,7 @@ def after_earlier_steps(problem: KVStoreError, done: str) -> KVStoreError:
     return error
 
 
-async def gather_outcomes(operations: Iterable[Awaitable[T]]) -> list[T | BaseException]:
+async def gather_outcomes[T](operations: Iterable[Awaitable[T]]) -> list[T | BaseException]:
     """Returns the result or the exception of each operation. Cancelling the caller cancels them.
 
     `asyncio.gather(return_exceptions=True)` may replace the caller's CancelledError with a new
@@ -56,7 +54,7 @@ async def gather_outcomes(operations: Iterable[Awaitable[T]]) -> list[T | BaseEx
         raise
 
 
-async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_all[T](calls: Iterable[Awaitable[T]]) -> list[T]:
     """Runs `calls` concurrently. If any fails, raises its error after all have ended."""
     results = await gather_outcomes(calls)
     for each in results:

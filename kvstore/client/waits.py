@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from kvstore.client.dispatch.core import running_loop
-
-T = TypeVar("T")
 
 
 class WaitEnded(Exception):
@@ -24,7 +22,7 @@ class Waits:
         self._running: dict[asyncio.Timeout, asyncio.Future[None]] = {}
         """For each wait, what interrupts the wait, and a future that is done when it has ended."""
 
-    async def run(self, wait: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, wait: Callable[[], Awaitable[T]]) -> T:
         """Returns the result of `wait`. Cancels it and raises WaitEnded if `close` comes first."""
         if self.is_closed:
             raise WaitEnded
@@ -52,10 +50,10 @@ class Waits:
             await asyncio.wait(running.values())
 
 
-class ClosableGenerator(AsyncGenerator[T, None]):
+class ClosableGenerator[T](AsyncGenerator[T]):
     """An async generator that may be closed while another task waits for its next item."""
 
-    def __init__(self, source: AsyncGenerator[T, None]) -> None:
+    def __init__(self, source: AsyncGenerator[T]) -> None:
         self._source = source
         self._waits = Waits()
 

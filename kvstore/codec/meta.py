@@ -33,7 +33,7 @@ field raises an error that names it, since a node that guessed a command's meani
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from kvstore.cluster.ids import MemberId, NodeId, PartitionId, ReplicaId
 from kvstore.cluster.lineage import Lineage, RecoveryRecord
@@ -74,7 +74,6 @@ _LEVELLED_MAP: Final = 3
 """The format version of maps from feature level 1 on."""
 _BOOTSTRAP: Final = "bootstrap_cluster"
 _SETTINGS: Final = ("partitions", "replication_factor", "key_bytes_max", "value_bytes_max")
-_T = TypeVar("_T")
 
 
 def encode_map(cluster_map: ClusterMap) -> bytes:
@@ -268,7 +267,7 @@ def _positive_number(fields: JsonFields, name: str) -> int:
     return number
 
 
-def _construct(path: str, make: Callable[..., _T], **fields: object) -> _T:
+def _construct[T](path: str, make: Callable[..., T], **fields: object) -> T:
     """Calls `make(**fields)`, and turns InvalidMap into a CodecError at `path`."""
     try:
         return make(**fields)

@@ -42,5 +42,5 @@ def backup_process(cluster_folder: Path) -> ProcessIdentity | None:
     """Returns the last process of the backup, or None if there never was one. Needs no lock."""
     try:
         return ProcessIdentity(**json.loads((cluster_folder / _RECORD_FILE).read_text()))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None

@@ -152,7 +152,7 @@ def _has_proc() -> bool:
 def _from_proc(pid: int) -> _ProcessEntry | None:
     try:
         text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     fields = text.rpartition(")")[2].split()
     # The boot's id, and clock ticks since then.

@@ -75,7 +75,7 @@ class HttpServer:
                 async with asyncio.timeout(self.timeout_s):
                     writer.write(await self._exchange(reader))
                     await writer.drain()
-        except (TimeoutError, ConnectionError, asyncio.IncompleteReadError):
+        except TimeoutError, ConnectionError, asyncio.IncompleteReadError:
             pass  # the client disconnected or timed out
         finally:
             self._connections -= 1

@@ -11,12 +11,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from copy import copy
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from google.protobuf.message import Message
-
-Q = TypeVar("Q", bound=Message)
-R = TypeVar("R", bound=Message)
 
 _WORD: Final = re.compile(r"(?<!^)(?=[A-Z])")
 
@@ -26,7 +23,7 @@ def python_name(method: str) -> str:
     return _WORD.sub("_", method).lower()
 
 
-class Method(Generic[Q, R]):
+class Method[Q: Message, R: Message]:
     """Describes one RPC: its path, message types and extra headers.
 
     The path is looked up in the protobuf services by the `request` and `response` types, and by

@@ -47,12 +47,7 @@ class NativeThread:
     def __init__(self, work: Callable[[], object]) -> None:
         self._running = new_lock()
         self._running.acquire()
-        try:
-            self.ident: int = _start_thread(self._run, (work,))
-        except RuntimeError as problem:
-            if "at interpreter shutdown" not in str(problem) or sys.is_finalizing():
-                raise
-            self.ident = _start_thread_at_exit(lambda: self._run(work))
+        self.ident: int = _start_thread(self._run, (work,))
 
     def _run(self, work: Callable[[], object]) -> None:
         sys.settrace(threading.gettrace())  # for debuggers and coverage, as in threading.Thread
@@ -70,23 +65,6 @@ class NativeThread:
         """Waits for the work to end, for at most `timeout_s`."""
         if self._running.acquire(timeout=timeout_s):
             self._running.release()
-
-
-def _start_thread_at_exit(work: Callable[[], None]) -> int:
-    """Starts a thread through the C API, and returns its id.
-
-    Early releases of Python 3.12 refuse new threads once the main thread has ended, although exit
-    handlers and other threads still run.
-    """
-    import ctypes  # noqa: PLC0415 - seldom
-
-    callback = ctypes.CFUNCTYPE(None, ctypes.c_void_p)(lambda _argument: work())
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(callback))  # it must outlive the thread
-    start = ctypes.PYFUNCTYPE(ctypes.c_ulong, ctypes.c_void_p, ctypes.c_void_p)
-    ident: int = start(("PyThread_start_new_thread", ctypes.pythonapi))(callback, None)
-    if ident == ctypes.c_ulong(-1).value:
-        raise RuntimeError("can't start new thread")
-    return ident
 
 
 def _close_hub() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final, Literal, TypeVar, cast
+from typing import Any, Final, Literal, cast
 
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import Fence, decode_change_result
@@ -39,9 +39,6 @@ from kvstore.operations.operation import (
     to_mutation,
     undecodable_error,
 )
-
-P = TypeVar("P")
-E = TypeVar("E")
 
 OperationResult = int | bool | Record | None
 RelationName = Literal["==", "!=", "<", ">"]
@@ -140,7 +137,7 @@ def checked_transaction(
     return transaction
 
 
-def _encode_each(name: str, parts: Sequence[P], encode: Callable[[P], E]) -> list[E]:
+def _encode_each[P, E](name: str, parts: Sequence[P], encode: Callable[[P], E]) -> list[E]:
     """Encodes all `parts`. Raises InvalidArgument with the position of an invalid part."""
     if not isinstance(parts, Sequence) or isinstance(parts, str | bytes):
         raise InvalidArgument(f"{name} must be a sequence, not {type(parts).__name__}")

@@ -38,7 +38,7 @@ def parse_time(text: str, *, needs_zone: bool = False) -> int:
     try:
         typed = datetime.fromisoformat("".join(found.groups("")) if found else "")
         first, second = sorted(typed.replace(fold=fold).astimezone() for fold in (0, 1))
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ValueError(_EXAMPLES) from None
     if needs_zone and typed.tzinfo is None and not _has_zone():
         raise ValueError(

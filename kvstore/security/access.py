@@ -14,7 +14,7 @@ import hmac
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.errors import InvalidArgument
@@ -38,8 +38,6 @@ _NO_HASH: Final = bytes(32)
 _MALFORMED_ID: Final = (
     "nothing was revoked: the id of a token has 16 hexadecimal digits (kvstore user list)"
 )
-
-N = TypeVar("N", "Role", "User")
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +234,7 @@ def check_name(kind: str, name: str) -> None:
         )
 
 
-def _by_name(kind: str, values: Iterable[N], limit: int) -> dict[str, N]:
+def _by_name[N: ("Role", "User")](kind: str, values: Iterable[N], limit: int) -> dict[str, N]:
     """Returns a dict of `values` by name, sorted so that its encoding is deterministic.
 
     Raises InvalidArgument if there are more than `limit` values. `kind` names the values
@@ -248,7 +246,9 @@ def _by_name(kind: str, values: Iterable[N], limit: int) -> dict[str, N]:
     return found
 
 
-def _replaced(before: Mapping[str, N], changes: Mapping[str, N | None]) -> list[N]:
+def _replaced[N: ("Role", "User")](
+    before: Mapping[str, N], changes: Mapping[str, N | None]
+) -> list[N]:
     after: dict[str, N | None] = {**before, **changes}
     return [value for value in after.values() if value is not None]
 

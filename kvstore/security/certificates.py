@@ -79,7 +79,7 @@ class CertificateAuthority:
                 f"{problem.filename}: {problem.strerror}; both files of the CA are needed to sign,"
                 " or neither, to make a new one"
             ) from None
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ConfigurationError(f"{pem} or {key_file} is damaged, or encrypted") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ConfigurationError(
@@ -205,7 +205,7 @@ def read_certificates(path: str | os.PathLike[str]) -> list[x509.Certificate]:
             found: list[x509.Certificate] = x509.load_pem_x509_certificates(read_small_file(path))
     except OSError as problem:
         raise ConfigurationError(f"{os.fspath(path)}: {problem.strerror}") from None
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise ConfigurationError(f"{os.fspath(path)} has no certificate in PEM form") from None
     return found
 

@@ -82,6 +82,6 @@ def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
         certificate.verify_directly_issued_by(issuer)
     except InvalidSignature:
         return False
-    except (TypeError, ValueError, UnsupportedAlgorithm):  # another name, or an unusual algorithm
+    except TypeError, ValueError, UnsupportedAlgorithm:  # another name, or an unusual algorithm
         return issuer.subject == certificate.issuer
     return True

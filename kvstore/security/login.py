@@ -81,7 +81,7 @@ class Login:
             if (found.st_mtime_ns, found.st_ino) != self._file_version:
                 self._headers = _token_headers(_read_text(file)) + self._more
                 self._file_version = (found.st_mtime_ns, found.st_ino)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return
 
 

@@ -34,7 +34,7 @@ def create_client_context(
     context = _context(ssl.PROTOCOL_TLS_CLIENT, ca, cert, key, version_min)
     context.check_hostname = False  # a node is identified by its URI, at any address
     # With a single key exchange group, OpenSSL 3.0 takes a third of the time for a handshake. All
-    # nodes support both. Early releases of Python 3.11 cannot name the first, and FIPS forbids it.
+    # nodes support both. FIPS forbids the first.
     for group in ("X25519", "prime256v1"):
         with suppress(ValueError, ssl.SSLError):
             context.set_ecdh_curve(group)

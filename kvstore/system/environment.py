@@ -7,13 +7,11 @@ the node asks for the time, a random number, a file or a socket.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.raft.messages import Message
 from kvstore.codec.peer.host_messages import HostMessage
-
-T = TypeVar("T")
 
 PeerMessage = Message | HostMessage
 GroupMessage = tuple[GroupId, PeerMessage]
@@ -39,7 +37,7 @@ class Clock(Protocol):
 class Worker(Protocol):
     """Runs blocking jobs off the event loop. Jobs begin in order of submission."""
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Runs `job`, then calls `done` on the event loop with its result or its exception."""
 
     def close(self) -> None:

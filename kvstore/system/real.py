@@ -19,14 +19,12 @@ from collections.abc import Callable, Sequence
 from queue import SimpleQueue
 from threading import Lock as Mutex
 from threading import Thread
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore.durable import NOT_SUPPORTED, sync_descriptor
 from kvstore.system.boot_time import boot_time
 from kvstore.system.environment import File, FileLock
 from kvstore.system.file_errors import FileErrorKind, classify_error
-
-T = TypeVar("T")
 
 _FILE_MODE: Final = 0o600
 _FOLDER_MODE: Final = 0o700
@@ -288,7 +286,7 @@ class ThreadWorker:
         thread.start()
         self._threads.append(thread)
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Queues `job`, whose outcome goes to `done` on the loop. Raises RuntimeError if closed."""
         if self._closed:
             raise RuntimeError("the worker is closed")
@@ -311,7 +309,7 @@ class ThreadWorker:
                 self._threads_max = len(self._threads)
         self._queue.put(run)
 
-    def _report(self, done: Callable[[T], None], outcome: T) -> None:
+    def _report[T](self, done: Callable[[T], None], outcome: T) -> None:
         self._jobs -= 1
         done(outcome)
 

@@ -40,9 +40,9 @@ def connect(port: int) -> redis.Redis:
 def attempt(request: Callable[[], Any]) -> tuple[OpOutcome, Any]:
     try:
         return OpOutcome.OK, request()
-    except (redis.BusyLoadingError, redis.exceptions.TryAgainError):
+    except redis.BusyLoadingError, redis.exceptions.TryAgainError:
         return OpOutcome.FAIL, None
-    except (redis.ConnectionError, redis.TimeoutError):
+    except redis.ConnectionError, redis.TimeoutError:
         time.sleep(0.2)
         return OpOutcome.UNKNOWN, None
     except redis.ResponseError as error:

@@ -19,9 +19,10 @@ PIP = "import sys\nif __name__ == '__main__': print('installed', sys.argv[-1])"
 pytestmark = pytest.mark.process
 
 
-def add_python(path: Path, version: tuple[int, int] | None = None) -> None:
-    """Wraps the real interpreter, which then reports `version`, and skips installing pip."""
+def add_python(path: Path, version: tuple[int, int] | None = None, prefix: str = "") -> None:
+    """Wraps the real interpreter, which reports `version` and `prefix`, and installs no pip."""
     pretend = f"import sys; sys.version_info = {version}; " if version else ""
+    pretend += f"import sys; sys.base_prefix = '{prefix}'; " if prefix else ""
     path.unlink(missing_ok=True)
     path.write_text(f"""#!/bin/sh
         case $1 in
@@ -65,25 +66,25 @@ def test_each_set_of_packages_is_installed_once(tree: Path) -> None:
     assert "installed" not in make(tree) + make(tree, target=".ready-dev")
 
 
-@pytest.mark.parametrize("version", [(3, 9), (3, 15)])
+@pytest.mark.parametrize("version", [(3, 13), (3, 15)])
 def test_an_unsupported_python_is_never_used(tree: Path, version: tuple[int, int]) -> None:
     add_python(tree / "bin/python3", version)
     assert "brew install python@3.14" in make(tree, code=2)
-    add_python(tree / "bin/python3.12")
-    assert "3.11 to 3.14, but python3 is not one" in make(tree, "PYTHON=python3", code=2)
+    add_python(tree / "bin/python3.14")
+    assert "Python 3.14, but python3 is not one" in make(tree, "PYTHON=python3", code=2)
     assert not (tree / ".venv").exists()
     assert "installed .[test]" in make(tree)
 
 
 def test_a_python_without_ensurepip_is_refused_with_debians_package(tree: Path) -> None:
     write(tree, {"ensurepip.py": "raise ImportError"})
-    assert "apt install python3-venv" in make(tree, code=2)
+    assert "apt install python3.14-venv" in make(tree, code=2)
     assert not (tree / ".venv").exists()
 
 
 def test_a_working_environment_is_replaced_only_if_another_python_is_named(tree: Path) -> None:
     make(tree, target=".ready-dev")
-    add_python(tree / ".venv/bin/python", (3, 13 if sys.version_info.minor == 12 else 12))
+    add_python(tree / ".venv/bin/python", prefix="/another/installation")
     make(tree)
     make(tree, "PYTHON=mistyped", code=2)
     assert (tree / ".venv/.ready-dev").exists()

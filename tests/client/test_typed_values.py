@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from importlib.metadata import version
+from typing import TypedDict
 from uuid import UUID
 
 import pytest
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, computed_field, field_serializer
-from typing_extensions import TypedDict
 
 import kvstore
 from kvstore import Codec, InvalidArgument, UndecodableValue

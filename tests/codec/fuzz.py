@@ -125,7 +125,7 @@ def decode_with_checksum(decode: Callable[[str], object], body: bytes) -> object
 def is_accepted(decode: Decoder, data: bytes) -> bool:
     try:
         decode(data)
-    except (CodecError, InvalidArgument):
+    except CodecError, InvalidArgument:
         return False
     return True
 

@@ -12,15 +12,15 @@
 #
 # Uses the Docker engine that there is. Without one, as root on a Debian, it installs and starts
 # one, and stops it at the end. Where it has no image to build from and can pull none, it makes one
-# by debootstrap. Skips, with exit code 0 and a line that begins with SKIPPED, where that cannot be.
+# by debootstrap and micromamba. Skips, with exit code 0 and a line that begins with SKIPPED, where that cannot be.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 export COMPOSE_PROJECT_NAME=kvstore-check
 unset COMPOSE_FILE COMPOSE_PROFILES KVSTORE_IMAGE TZ
 checkout=$PWD
-base_image=python:3.11-slim
-build_image=python:3.11
+base_image=python:3.14-slim
+build_image=python:3.14
 kvstore=${KVSTORE:-$PWD/.venv/bin/kvstore}
 scratch=$(mktemp -d "${TMPDIR:-/tmp}/kvstore-compose.XXXXXX")
 engine=
@@ -88,15 +88,16 @@ get_base_images() {
     command -v debootstrap >/dev/null || install debootstrap
     say "making $base_image by debootstrap"
     local root=$scratch/root
-    debootstrap --variant=minbase \
-        --include=python3,python3-venv,python3-pip,python3-dev,gcc,libc6-dev,ca-certificates,tzdata \
-        bookworm "$root" \
+    debootstrap --variant=minbase --include=gcc,libc6-dev,ca-certificates,tzdata bookworm "$root" \
         >"$scratch/debootstrap.log" 2>&1 ||
         skip "debootstrap failed: $(tail -n 1 "$scratch/debootstrap.log")"
-    # What this machine trusts, the image trusts; and its Python is used as the official image's is.
+    # Debian's Python is too old. This one is where the official image has its own.
+    rm -rf "${root:?}/usr/local"
+    timeout 300 micromamba create --yes --quiet --prefix "$root/usr/local" --relocate-prefix /usr/local \
+        --no-pyc --override-channels --channel conda-forge python=3.14 pip </dev/null ||
+        skip "$base_image cannot be pulled, and micromamba could not install its Python"
+    # What this machine trusts, the image trusts.
     cp -L /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-certificates.crt"
-    rm -f "$root"/usr/lib/python3*/EXTERNALLY-MANAGED
-    ln -sf python3 "$root/usr/bin/python"
     tar -C "$root" -c . | docker import - "$base_image" >/dev/null
     docker tag "$base_image" "$build_image"
     rm -rf "$root"

@@ -65,7 +65,7 @@ class Workload:
             outcome = OUTCOMES[reply.status]
         except ConnectionRefusedError:
             outcome = "fail"
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             outcome = "unknown"
         entry["outcome"] = outcome
         entry["returned_ns"] = None if outcome == "unknown" else time.monotonic_ns()

@@ -74,7 +74,7 @@ def lint(mutants: Iterable[Mutant], sources: dict, folder: Path) -> str:
         (folder / f"{mutant.name}{path.suffix}").write_text(text)
     rules = ("--select", "F,PLE", "--ignore", "F401,F841")
     command = [sys.executable, "-m", "ruff", "check", "--isolated", "--no-cache", "--quiet", *rules]
-    command += ["--target-version", "py311", "--output-format", "concise"]
+    command += ["--target-version", "py314", "--output-format", "concise"]
     linted = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     return linted.stdout + linted.stderr
 

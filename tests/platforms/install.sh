@@ -25,16 +25,15 @@ apt_get() {
 
 create_python() { # CONDA_PLATFORM PACKAGE...
     rm -rf "$folder/python"
-    # Up to Python 3.12, the clock of Windows ticks only every 15.6 ms, which is the harder case.
     micromamba create --yes --quiet --root-prefix "$folder/downloads" --prefix "$folder/python" \
-        --override-channels --channel conda-forge --no-pyc --platform "$1" python=3.12 "${@:2}"
+        --override-channels --channel conda-forge --no-pyc --platform "$1" python=3.14 "${@:2}"
     rm -rf "$folder/downloads"
 }
 
 # Unlike pip, uv evaluates the markers of dependencies for the platform that it installs for.
 install_packages() { # UV_PLATFORM SITE_PACKAGES EXTRAS [PACKAGE...]
     "$folder/tools/bin/uv" pip install --quiet --no-cache --python "$folder/tools/bin/python" \
-        --python-version 3.12 --python-platform "$1" --target "$folder/python/$2" \
+        --python-version 3.14 --python-platform "$1" --target "$folder/python/$2" \
         --only-binary :all: --reinstall-package kvstore "${wheel}[$3]" "${@:4}"
 }
 
@@ -89,13 +88,13 @@ prepare_arm64() {
     # -0 makes this script sys.executable, so that child processes run under qemu too.
     write_program python <<END
 exec "$folder/bin/qemu-aarch64-static" -L "$folder/libc/usr/aarch64-linux-gnu" -0 "$folder/bin/python" \\
-    -E PYTHONHOME="$folder/python" -E LD_LIBRARY_PATH="$folder/python/lib" "$folder/python/bin/python3.12" "\$@"
+    -E PYTHONHOME="$folder/python" -E LD_LIBRARY_PATH="$folder/python/lib" "$folder/python/bin/python3.14" "\$@"
 END
     write_program kvstore <<<"exec \"$folder/bin/python\" -P -m kvstore \"\$@\""
 }
 
 install_arm64() {
-    install_packages aarch64-manylinux_2_28 lib/python3.12/site-packages redis,http
+    install_packages aarch64-manylinux_2_28 lib/python3.14/site-packages redis,http
     # Writes the bytecode, which would otherwise delay the first start of a node.
     "$folder/bin/python" -P -c 'import kvstore.server.node.process, kvstore.cli.run'
 }

@@ -11,7 +11,6 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
-from typing import TypeVar
 
 from xxhash import xxh3_64_intdigest
 
@@ -69,8 +68,6 @@ from kvstore.server.storage.apply.header_cache import HeaderCache
 from kvstore.server.storage.apply.meta_machine import MetaStateMachine
 from kvstore.system.environment import GroupMessage, PeerMessage
 
-T = TypeVar("T")
-M = TypeVar("M", bound=PeerMessage)
 RAFT = RaftConfig()
 TICK_MS = 50
 TICK_S = TICK_MS / 1000
@@ -101,7 +98,7 @@ class PausableWorker:
         self.held: deque[Callable[[], None]] = deque()
         self.is_holding = False
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         def run() -> None:
             outcome: T | BaseException
             try:
@@ -480,7 +477,7 @@ class NetworkTap:
         self.messages.extend(message for _, message in messages)
         self._deliver(sender, to, tuple(each for each in messages if not self.should_drop(each[1])))
 
-    def messages_of(self, kind: type[M]) -> list[M]:
+    def messages_of[M: PeerMessage](self, kind: type[M]) -> list[M]:
         return [message for message in self.messages if isinstance(message, kind)]
 
 

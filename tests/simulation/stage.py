@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 from kvstore import AsyncClient
 from kvstore.client.dispatch.core import ENDPOINTS_MAX
@@ -28,8 +28,6 @@ from kvstore.proof.simulation.runtime.trace import RunTrace
 from kvstore.security.login import NO_LOGIN, Login
 from kvstore.server.replica.replica import Replica
 from tests.simulation.clusters import PARTITIONS, a_cluster
-
-T = TypeVar("T")
 
 WITHIN_S = 60.0
 Holds = Callable[[str, Any], bool]
@@ -63,7 +61,7 @@ class Stage:
         kernel = self.cluster.kernel
         assert kernel.run_until(kernel.now_ns + int(WITHIN_S * NS_PER_S), lambda: bool(condition()))
 
-    def result(self, task: asyncio.Task[T]) -> T:
+    def result[T](self, task: asyncio.Task[T]) -> T:
         self.until(task.done)
         return task.result()
 
@@ -111,13 +109,13 @@ class Program(SimulatedMachine):
             **options,
         )
 
-    def start(self, job: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start[T](self, job: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         return self._loop.create_task(job)
 
-    def run(self, job: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, job: Coroutine[Any, Any, T]) -> T:
         return self._driver.result(self.start(job))
 
-    def start_until(self, job: Coroutine[Any, Any, T], holds: Holds) -> asyncio.Task[T]:
+    def start_until[T](self, job: Coroutine[Any, Any, T], holds: Holds) -> asyncio.Task[T]:
         """Runs `job` up to the first request that `holds` says to hold back."""
         self.holds = holds
         task = self.start(job)

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from random import Random
-from typing import TypeVar
 
 from kvstore.client.admin.access import UserManager
 from kvstore.proof.simulation.clients.permission_tester import PermissionTester
 from kvstore.security.access import Role
 from tests.simulation.stage import Stage
 
-T = TypeVar("T")
 
-
-def as_admin(stage: Stage, job: Callable[[UserManager], Awaitable[T]]) -> T:
+def as_admin[T](stage: Stage, job: Callable[[UserManager], Awaitable[T]]) -> T:
     """Runs `job` in a new process of an admin, and returns its result."""
     tester = PermissionTester(stage.cluster)
 

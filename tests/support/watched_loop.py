@@ -9,11 +9,9 @@ import time
 from collections.abc import Coroutine, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.support.guarded import AuthCluster, auth_cluster
-
-T = TypeVar("T")
 
 
 class WatchedLoop:
@@ -25,7 +23,7 @@ class WatchedLoop:
         self._loop = loop
         self._longest_s = 0.0
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     def take_longest_stall_s(self) -> float:

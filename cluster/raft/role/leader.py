@@ -120,7 +120,7 @@ class Leader:
             configuration = self._membership.next_configuration(
                 change, self.progress, self.is_active
             )
-        except (LearnerNotReady, VotersUnreachable):
+        except LearnerNotReady, VotersUnreachable:
             # Stay awake for the retry. If the group became quiescent again, every retry would fail.
             self._awake_until = self._now + self._state.config.election_ticks_min
             raise

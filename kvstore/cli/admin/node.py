@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.ignored_options import report_ignored
@@ -17,8 +17,6 @@ from kvstore.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from kvstore import AsyncClient, ClusterStatus
-
-T = TypeVar("T")
 
 
 def add_ok_to_stop(parser: Parser) -> None:
@@ -199,7 +197,7 @@ def _add_node(parser: Parser) -> None:
     parser.extra_argument_hint = "one command for each node"
 
 
-def _run_interruptible(
+def _run_interruptible[T](
     options: Options, work: Callable[[AsyncClient], Awaitable[T]], interrupt_message: str
 ) -> T:
     """Runs `work`, and prints `interrupt_message` if the user presses Ctrl-C.

@@ -55,7 +55,7 @@ def _lock_output(locks: ExitStack, timeout_s: float) -> None:
         try:
             # Unlike flock, lockf does not wait for a script that runs under flock(1).
             fcntl.lockf(sys.stdout, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             time.sleep(_POLL_S)
         else:
             locks.callback(fcntl.lockf, sys.stdout, fcntl.LOCK_UN)

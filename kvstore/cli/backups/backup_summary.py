@@ -24,7 +24,7 @@ def backup_record(
     """Returns the JSON description of a backup file."""
     try:
         taken = datetime.fromtimestamp(header.taken_ms / 1000, UTC).isoformat(timespec="seconds")
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         taken = f"{header.taken_ms} ms after 1970"
     return {
         "file": str(file),

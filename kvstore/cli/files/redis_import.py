@@ -56,7 +56,7 @@ def import_redis(options: Options, address: RedisAddress, prefix: bytes, mode: M
         raise _after_writes(error, tally) from problem
     except KVStoreError as problem:
         raise _after_writes(problem, tally) from None
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         _report_copied(tally)
         raise
     counts = {"equal": tally.unchanged, "different": tally.listed}

@@ -8,7 +8,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, duration
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from kvstore import AsyncClient, Receipt
     from kvstore.client.consistency import Level
 
-T = TypeVar("T")
 
 RECEIPTS_MAX: Final = 4096
 """The most receipts that a long scan keeps. This exceeds any cluster's partition count."""
@@ -69,7 +68,7 @@ class ReceiptCollector:
         """Pass this as `receipts` to calls of the client, which append to it."""
         self._token = ""
 
-    def run(
+    def run[T](
         self, options: Options, work: Callable[[AsyncClient], Awaitable[T]], *, in_json: bool = True
     ) -> T:
         """Runs `work` with a client, prints the receipts of its requests, and returns its result.

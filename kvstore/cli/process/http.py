@@ -66,7 +66,7 @@ def add_http(parser: Parser) -> None:
 def require_http_extra() -> None:
     """Raises ConfigurationError unless the packages of the HTTP gateway are installed."""
     if not all(map(find_spec, ("starlette", "uvicorn", "httptools"))):
-        command = "pip install starlette httptools 'uvicorn>=0.58,<0.59'"
+        command = "pip install starlette httptools 'uvicorn>=0.59,<0.60'"
         raise ConfigurationError(f"the HTTP gateway needs kvstore's extra `http`: {command}")
 
 

@@ -114,7 +114,7 @@ class StoppedNode:
         """Parts that could not be read, and why."""
         try:
             names = self._files.list(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             names = []
         if IDENTITY_NAME not in names and LOG_FOLDER not in names:
             # `kvstore local` keeps the data directory in data/, next to the node's log.

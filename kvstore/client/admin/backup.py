@@ -84,7 +84,7 @@ async def snapshot_events(
     core: ClientCore,
     timeout_s: float | None = None,
     on_snapshot: Callable[[list[int]], None] = lambda _clocks_ms: None,
-) -> AsyncGenerator[BackupEvent | BackupRestart, None]:
+) -> AsyncGenerator[BackupEvent | BackupRestart]:
     """Yields the data of all partitions in order, from one snapshot taken during the call.
 
     `timeout_s` limits the time to take the snapshot, and then applies to each partition as
@@ -115,7 +115,7 @@ async def partition_events(
     partition: PartitionId,
     timeout_s: float | None,
     views: SnapshotViews | None = None,
-) -> AsyncGenerator[BackupEvent, None]:
+) -> AsyncGenerator[BackupEvent]:
     """Streams a partition's data for a backup.
 
     The data include every write that was acknowledged before the call. With `views`, they
@@ -201,7 +201,7 @@ async def _stream_from_node(
     address: str,
     deadline_s: float,
     timeout_s: float,
-) -> AsyncGenerator[BackupEvent, None]:
+) -> AsyncGenerator[BackupEvent]:
     """Streams the partition from `node` at `address`, and verifies the chunks.
 
     Raises CallFailed, TimeoutError and CodecError.
@@ -245,7 +245,7 @@ async def _chunks(
     headers: Headers,
     attempts: int,
     idle_timeouts: IdleTimeouts,
-) -> AsyncGenerator[admin_pb2.BackupChunk, None]:
+) -> AsyncGenerator[admin_pb2.BackupChunk]:
     """Yields the chunks for `request`. Retries if a gRPC proxy routes it to another node."""
     message = request.SerializeToString()
     for attempts_left in reversed(range(attempts)):
@@ -263,7 +263,7 @@ async def _chunks(
 @asynccontextmanager
 async def _connect_to_node(
     node: NodeInfo, address: str, tls: TlsCredentials | None, headers: Headers
-) -> AsyncGenerator[ClientConnection, None]:
+) -> AsyncGenerator[ClientConnection]:
     """Connects to `node`, and redials if a shared endpoint leads to another node."""
     login = Login(tuple(each for each in headers if each[0] != NODE_KEY))  # for a relay
     for _ in range(DIALS_MAX):

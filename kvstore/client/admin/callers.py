@@ -6,7 +6,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import Message
 
@@ -21,9 +21,6 @@ from kvstore.net.status import CallFailed
 CALLERS: Final = Method(pb.CallersRequest, pb.CallersResponse)
 LIMIT_MAX: Final = 64
 """The most callers or hot keys that a call returns."""
-
-Q = TypeVar("Q", bound=Message)
-R = TypeVar("R", bound=Message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +80,7 @@ def check_limit(limit: int) -> None:
         raise InvalidArgument(f"limit is {limit}; it must be from 1 to {LIMIT_MAX}")
 
 
-async def ask_all(
+async def ask_all[Q: Message, R: Message](
     connections: ConnectionPool,
     cluster_map: ClusterMap,
     method: Method[Q, R],

@@ -19,7 +19,7 @@ class SwitchToEventLoop:
     """Awaiting this suspends a step that `BackgroundLoop.start_here` runs in the calling thread.
     The step resumes on the thread of the event loop."""
 
-    def __await__(self) -> Generator[None, None, None]:
+    def __await__(self) -> Generator[None]:
         yield
 
 

@@ -10,14 +10,12 @@ import math
 from asyncio import TimerHandle
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES, SMALL_BYTES, Section
 from kvstore.client.transport.retry import AttemptFailure, closed_error, expired_in_queue
 from kvstore.cluster.ids import PartitionId
 from kvstore.errors import ResourceExhausted
-
-S = TypeVar("S", bound=Section)
 
 OUTBOX_BYTES_MAX: Final = 64 << 20
 """The size limit of the queues for one kind of operation: about half a million operations."""
@@ -78,7 +76,7 @@ class QueueState(Enum):
     """
 
 
-class PartitionQueue(Generic[S]):
+class PartitionQueue[S: Section]:
     """Queues the operations of one kind that wait to be sent to one partition.
 
     An empty queue is IDLE. `join` makes it ON_LANE, which means that it will be sent with
@@ -244,7 +242,7 @@ class PartitionQueue(Generic[S]):
         self.section.fail(closed_error)
 
 
-class Outbox(Generic[S]):
+class Outbox[S: Section]:
     """The per-partition queues for one kind of operation."""
 
     __slots__ = ("_compacted_s", "cost_bytes", "hedges", "kind", "queues")

@@ -255,6 +255,6 @@ def _parse_entry(key: bytes, value: bytes) -> LockQueueEntry | None:
     """Parses a queue entry. Returns None if another program stored something else there."""
     try:
         owner, ttl_ms = bytes.fromhex(key[-_OWNER_DIGITS:].decode()), int(value.split()[0])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return None
     return LockQueueEntry(key, owner, ttl_ms / 1000)

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
@@ -35,8 +35,6 @@ from kvstore.codec.change import Fence
 from kvstore.codec.scan import Page, Scan
 from kvstore.errors import KVStoreError, Outcome
 from kvstore.operations.operation import revision_of_write
-
-T = TypeVar("T")
 
 COUNTED_KEYS_MAX: Final = 4096
 """Keys per page. A node counts a page in one step, which blocks it for a few milliseconds."""
@@ -137,12 +135,10 @@ async def count_pages(
     return total
 
 
-async def all_or_first_error(jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def all_or_first_error[T](jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Runs `jobs` concurrently and returns their results. The first error cancels the rest.
 
-    This does not use a TaskGroup because, before Python 3.13, a TaskGroup that fails leaves
-    its caller marked as cancelled. An enclosing `asyncio.timeout` would later raise
-    CancelledError instead of TimeoutError.
+    Unlike a TaskGroup, it raises that error itself, and does not wait for the cancelled jobs.
     """
     tasks = [asyncio.create_task(job) for job in jobs]
     try:
@@ -205,7 +201,7 @@ async def find_forbidden_key(
 
 async def _pages(
     core: ClientCore, key_range: ScanRange, timeout_s: float, first: bytes | None = None
-) -> AsyncGenerator[Sequence[bytes], None]:
+) -> AsyncGenerator[Sequence[bytes]]:
     """Yields the key `first` alone, if given, and then the keys of the range without own locks."""
     if first is not None:
         yield [first]

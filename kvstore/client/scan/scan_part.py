@@ -198,7 +198,7 @@ class PartitionScan:
         since_s = self._dispatcher.loop.time()
         try:
             return await page
-        except (Unavailable, ResourceExhausted):
+        except Unavailable, ResourceExhausted:
             if since_s - self._fetched_s < PAUSE_S_MIN:
                 raise
             self._next = self._fetch(since_s)

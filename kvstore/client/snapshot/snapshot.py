@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
@@ -23,8 +23,6 @@ from kvstore.codec.scan import Page, Scan
 from kvstore.codec.tokens import Cursor
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import as_bytes
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +104,7 @@ class AsyncSnapshot(Generic[V]):
         longer = self._prefix + as_bytes("prefix", prefix)
         return AsyncSnapshot(self._core, longer, self._value_of, None, self._views, self._usage)
 
-    def with_codec(self, codec: Codec[T]) -> AsyncSnapshot[T]:
+    def with_codec[T](self, codec: Codec[T]) -> AsyncSnapshot[T]:
         """Returns a reader of the same moment that decodes values with `codec`."""
         if not isinstance(codec, Codec):
             raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
@@ -236,7 +234,7 @@ class AsyncSnapshot(Generic[V]):
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
         return self._scan(request, lambda key, record: (key, record_of(key, record)), timeout_s)
 
-    def _scan(
+    def _scan[T](
         self,
         request: tuple[ScanRange, Cursor],
         convert: Convert[T],

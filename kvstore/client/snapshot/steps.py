@@ -94,7 +94,7 @@ async def pause_and_open(views: SnapshotViews, deadline_s: float) -> None:
         unopened = {node: pause_ids[node] for node, each in paused.items() if not each.indexes}
         opened = paused | await _on_nodes(views, pb.SNAPSHOT_STEP_OPEN, deadline_s, unopened)
         await _on_nodes(views, pb.SNAPSHOT_STEP_RESUME, deadline_s, pause_ids)
-    except (Exception, asyncio.CancelledError):
+    except Exception, asyncio.CancelledError:
         await views.close()
         raise
     for node, response in opened.items():

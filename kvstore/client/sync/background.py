@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvstore.client.dispatch.core import TIMEOUT_S_DEFAULT
 from kvstore.client.interrupts import is_interrupt
@@ -35,8 +35,7 @@ from kvstore.client.waits import WaitEnded, Waits
 from kvstore.errors import ClientClosed, InvariantViolation, KVStoreError, Unavailable
 from kvstore.net.native import NativeThread, new_rlock, release_if_held, thread_id, unpatched
 
-T = TypeVar("T")
-BlockingEntries = tuple[Generator[T, None, None], Callable[[], None]]
+type BlockingEntries[T] = tuple[Generator[T], Callable[[], None]]
 """The entries of a scan, and a function that ends another thread's wait for them."""
 
 SCAN_STEP: Final = 256
@@ -82,7 +81,7 @@ class BackgroundLoop:
             # The selector is shared, too: descriptors unregistered here would vanish in the parent.
             redirect_to_devnull([selector.fileno(), *(key.fd for key in watched.values())])
 
-    def run(self, job: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+    def run[T](self, job: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Runs `job` on the loop and returns its result. Interrupting the caller cancels `job`.
 
         `timeout_s` is the timeout of `job`, which the caller enforces if the loop is blocked.
@@ -93,12 +92,12 @@ class BackgroundLoop:
             # A transaction must learn what its function reads through the client.
             context = copy_context() if ENCLOSING_ATTEMPTS.get() else None
             result: T = handover.run(partial(asyncio.create_task, job, context=context), timeout_s)
-        except (ClientClosed, Unavailable, CalledFromOwnThread):
+        except ClientClosed, Unavailable, CalledFromOwnThread:
             job.close()  # it may not have begun
             raise
         return result
 
-    def start_here(self, job: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+    def start_here[T](self, job: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Runs `job` in the calling thread until it awaits `SwitchToEventLoop`, and the rest as
         `run` does.
 
@@ -141,7 +140,9 @@ class BackgroundLoop:
         if self.handover is not None:
             self.handover.call_soon(function)
 
-    def iterate(self, source: AsyncScan[T], reads: ThreadReads | None = None) -> BlockingEntries[T]:
+    def iterate[T](
+        self, source: AsyncScan[T], reads: ThreadReads | None = None
+    ) -> BlockingEntries[T]:
         """Turns the async scan `source` into a blocking iterator that closes it at the end.
 
         With `reads`, the scan begins in the thread that asks for its first entry.
@@ -150,9 +151,9 @@ class BackgroundLoop:
         entries = self._iterate(source, reads, self.process, waits)
         return entries, lambda: self.clean_up(waits.close())
 
-    def _iterate(
+    def _iterate[T](
         self, source: AsyncScan[T], reads: ThreadReads | None, process: object, waits: Waits
-    ) -> Generator[T, None, None]:
+    ) -> Generator[T]:
         """Implements `iterate`. `process` is the process that created `source`."""
         if reads is not None and self.process is process:
             for step in read_in_thread(source, reads, SCAN_STEP):
@@ -295,7 +296,7 @@ def may_hide_success(problem: BaseException) -> bool:
     return is_interrupt(problem) or not isinstance(problem, KVStoreError | RuntimeError)
 
 
-def collected(keys: Iterable[T]) -> Iterable[T]:
+def collected[T](keys: Iterable[T]) -> Iterable[T]:
     """Collects `keys` into a list in the calling thread.
 
     `keys` may be a scan or a generator that blocks or calls the client, so the event loop

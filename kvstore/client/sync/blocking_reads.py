@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from kvstore.client.dispatch.read_sections import MergedScanSection, ReadSection, decode_records
 from kvstore.client.interrupts import is_interrupt
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from kvstore.client.sync.background import BackgroundLoop
     from kvstore.codec.scan import Page
 
-T = TypeVar("T")
 
 KEYS_MAX: Final = 64
 """The most keys of a `get_many` in the calling thread."""
@@ -77,7 +76,7 @@ class BlockingReads:
         is_small = 0 < len(keys) <= KEYS_MAX
         return self._try(partial(self._records, keys, timeout_s), timeout_s) if is_small else None
 
-    def _try(self, read: Callable[[Dispatcher], T], timeout_s: float) -> T | None:
+    def _try[T](self, read: Callable[[Dispatcher], T], timeout_s: float) -> T | None:
         """Runs `read` with the sockets. Returns None if the event loop must do the read."""
         dispatcher, sockets, now_s = self._core.dispatcher, self._sockets, time.monotonic()
         # If a node has a delay, a listing may have to wait for a ticket.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self
 
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.client.transport.fork import reset_if_forked
@@ -14,8 +14,6 @@ from kvstore.client.values import V
 if TYPE_CHECKING:
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
     from kvstore.client.txn.transaction import AsyncTransaction
-
-T = TypeVar("T")
 
 
 class ThreadedSnapshot(Generic[V]):
@@ -81,7 +79,7 @@ class ThreadedTransaction(TransactionWrites[V]):
         """Returns the blocking form of `source`, a view of the same transaction."""
         return type(self)(source, self._background, self._owner)
 
-    def _run_step(self, step: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+    def _run_step[T](self, step: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Runs a read of one key, or the commit, and starts it in this thread if possible."""
         reset_if_forked()
         if self._state.may_start_here:

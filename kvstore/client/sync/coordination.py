@@ -102,7 +102,7 @@ class _LostEvent(threading.Event):
                 await self._term.lost.wait()
 
 
-class SyncCampaign(Generator[SyncTerm, None, None]):
+class SyncCampaign(Generator[SyncTerm]):
     """A generator of terms, which `with` closes. Made by `Client.campaign`."""
 
     def __init__(self, source: Candidate, background: BackgroundLoop, owner: object) -> None:
@@ -111,7 +111,7 @@ class SyncCampaign(Generator[SyncTerm, None, None]):
         self._owner = owner
         self._terms = self.__iter__()
 
-    def __iter__(self) -> Generator[SyncTerm, None, None]:
+    def __iter__(self) -> Generator[SyncTerm]:
         return _terms_of(self._source, self._background, self._owner)  # see Campaign.__aiter__
 
     def __enter__(self) -> Self:
@@ -142,7 +142,7 @@ class SyncCampaign(Generator[SyncTerm, None, None]):
 
 def _terms_of(
     candidate: Candidate, background: BackgroundLoop, _owner: object
-) -> Generator[SyncTerm, None, None]:
+) -> Generator[SyncTerm]:
     """Yields the terms of `candidate`. Keeps `_owner`, the Client, from garbage collection."""
     try:
         with suppress(WaitEnded):

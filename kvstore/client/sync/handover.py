@@ -165,7 +165,7 @@ class CallHandover:
         problem = "the client's thread is blocked, perhaps by a codec or a callback"
         try:
             self._submitted.remove(call)
-        except (ValueError, IndexError, RuntimeError):  # the event loop is taking calls out
+        except ValueError, IndexError, RuntimeError:  # the event loop is taking calls out
             return OutcomeUnknown(f"{problem}; a write may have been applied")
         return DeadlineExceeded(f"{problem}; nothing was done")
 

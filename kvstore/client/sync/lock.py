@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Coroutine, Generator
 from contextlib import suppress
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from kvstore.client.lock.lock import Lock
 from kvstore.client.lock.renewals import is_interrupted
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.client.usage import current_caller
 from kvstore.errors import KVStoreError
-
-T = TypeVar("T")
 
 
 class ThreadedLock:
@@ -64,11 +62,11 @@ class ThreadedLock:
             job = self._lock._release_or_end_wait(is_patient=not is_interrupted())
             self._release_if_interrupted(job)
 
-    def watch_holder(self) -> Generator[bytes | None, None, None]:
+    def watch_holder(self) -> Generator[bytes | None]:
         """Yields who holds the lock now, as `holder` returns it, and then each change of that."""
         return _Holders(self._lock.watch_holder(), self._background, self._owner)
 
-    def _release_if_interrupted(self, job: Coroutine[Any, Any, T]) -> T:
+    def _release_if_interrupted[T](self, job: Coroutine[Any, Any, T]) -> T:
         """Runs `job`, and releases the lock if Ctrl-C or a time limit interrupts the wait.
 
         Otherwise the client would keep renewing the lock forever.
@@ -86,11 +84,11 @@ class ThreadedLock:
         await self._lock._release()
 
 
-class _Holders(Generator[bytes | None, None, None]):
+class _Holders(Generator[bytes | None]):
     """The blocking form of `Lock.watch_holder`. Any thread may close it."""
 
     def __init__(
-        self, source: AsyncGenerator[bytes | None, None], background: BackgroundLoop, owner: object
+        self, source: AsyncGenerator[bytes | None], background: BackgroundLoop, owner: object
     ) -> None:
         self._source = source
         self._background = background
@@ -110,9 +108,9 @@ class _Holders(Generator[bytes | None, None, None]):
             self._holders.close()
 
 
-def _holders_of(
-    source: AsyncGenerator[T, None], background: BackgroundLoop, process: object, _owner: object
-) -> Generator[T, None, None]:
+def _holders_of[T](
+    source: AsyncGenerator[T], background: BackgroundLoop, process: object, _owner: object
+) -> Generator[T]:
     """Yields the items of `source`. Keeps `_owner`, the Client, from garbage collection."""
 
     async def step() -> list[T]:

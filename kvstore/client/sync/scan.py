@@ -5,16 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from kvstore.client.scan.scan import AsyncScan, interrupted_error
 from kvstore.client.sync.background import BlockingEntries
 from kvstore.client.values import key_bytes
 
-E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
 
-
-class SyncScan(Generic[E]):
+class SyncScan[E: "bytes | tuple[bytes, Any]"]:
     """An iterator over the entries of a scan, in order. Made by the scan methods of Client.
 
     Entries are fetched ahead, but `cursor` always points just after the last entry returned. As

@@ -4,15 +4,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from kvstore.client.sync.background import collected
 from kvstore.client.sync.contexts import ThreadedSnapshot
 from kvstore.client.sync.scan import SyncScan
 from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.record import Record
-
-T = TypeVar("T")
 
 
 class SyncSnapshot(ThreadedSnapshot[V]):
@@ -35,7 +32,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         """Returns a reader of the same moment that prepends `prefix` to every key."""
         return SyncSnapshot(self._source.prefixed(prefix), self._background, self)
 
-    def with_codec(self, codec: Codec[T]) -> SyncSnapshot[T]:
+    def with_codec[T](self, codec: Codec[T]) -> SyncSnapshot[T]:
         """Returns a reader of the same moment that decodes values with `codec`."""
         return SyncSnapshot(self._source.with_codec(codec), self._background, self)
 

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Self
 
 from kvstore.client.sync.background import collected
 from kvstore.client.sync.contexts import ThreadedTransaction
@@ -14,7 +14,6 @@ from kvstore.operations.arguments import UNSET, Unset
 
 if TYPE_CHECKING:
     from kvstore.client.base import AnyClient
-T = TypeVar("T")
 
 
 class Transaction(ThreadedTransaction[V]):
@@ -25,11 +24,11 @@ class Transaction(ThreadedTransaction[V]):
         view: Self = self._derive(self._source.prefixed(prefix))
         return view
 
-    def with_codec(self, codec: Codec[T]) -> Transaction[T]:
+    def with_codec[T](self, codec: Codec[T]) -> Transaction[T]:
         """Returns a view of the same transaction that converts values with `codec`."""
         return Transaction(self._source.with_codec(codec), self._background, self)
 
-    def using(self, client: AnyClient[T]) -> Transaction[T]:
+    def using[T](self, client: AnyClient[T]) -> Transaction[T]:
         """Returns a view of the same transaction with the prefix and the codec of `client`.
 
         `client` must stem from the same constructor call as the client that began the transaction,

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, Final, Protocol
 
+from google.protobuf.message import Message
+
 from kvstore.client.transport.fork import redirect_to_devnull, register_fork_handler
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
@@ -15,7 +17,7 @@ from kvstore.net.http2.dialer import Dialer
 from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
 from kvstore.net.http2.keep_alive import PeerDelay
 from kvstore.net.http2.tunnel import TUNNEL
-from kvstore.net.methods import Method, Q, R
+from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code, NotConnected
 from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import TlsCredentials
@@ -45,7 +47,9 @@ class Channel(Protocol):
     have the further members of `DirectChannel` that `ChannelAdapter` passes on.
     """
 
-    def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+    def call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> Awaitable[R]:
         """Returns the response. Raises CallFailed if the call fails or the channel is closed."""
 
     def is_ready(self) -> bool:
@@ -146,13 +150,15 @@ class DirectChannel:
         if connection is not None:
             redirect_to_devnull([connection.transport.get_extra_info("socket").fileno()])
 
-    def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+    def call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> Awaitable[R]:
         """Implements `Channel.call`: connects if necessary, and returns the response."""
         if self._login.may_change:
             return self._call_with_token_renewal(method, request, timeout_s)
         return self._call(method, request, timeout_s)
 
-    async def _call_with_token_renewal(
+    async def _call_with_token_renewal[Q: Message, R: Message](
         self, method: Method[Q, R], request: Q, timeout_s: float
     ) -> R:
         """Makes the call, and retries once if a node refused the token and a newer one exists."""
@@ -165,7 +171,9 @@ class DirectChannel:
                 raise
         return await self._call(method, request, timeout_s)
 
-    def _call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+    def _call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> Awaitable[R]:
         connection = self._dialer.connection
         if connection is None:
             return self._connect_and_call(method, request, timeout_s)
@@ -181,7 +189,9 @@ class DirectChannel:
             self._dialer.on_request_sent()
         return response
 
-    async def _connect_and_call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+    async def _connect_and_call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> R:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
         if not await self._dialer.connected(timeout_s):
@@ -258,7 +268,9 @@ class ChannelAdapter:
         """Works like `DirectChannel.open_tunnel`, if `can_relay` is set."""
         return adapted(await self._channel.open_tunnel(node_id))
 
-    def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+    def call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> Awaitable[R]:
         """Implements `Channel.call`."""
         response: Awaitable[R] = self._channel.call(method, request, timeout_s)
         return response
@@ -273,7 +285,9 @@ def adapted(channel: Channel) -> NodeChannel:
     return channel if isinstance(channel, NodeChannel) else ChannelAdapter(channel)
 
 
-async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+async def call_once[Q: Message, R: Message](
+    channel: Channel, method: Method[Q, R], request: Q, timeout_s: float
+) -> R:
     """Makes one call on `channel`, closes the channel, and returns the response.
 
     `timeout_s` begins once the channel has connected, because the handshakes with a distant node
@@ -287,7 +301,9 @@ async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_
         await channel.close()
 
 
-async def try_call_node(channel: Channel, method: Method[Q, R], request: Q) -> R | None:
+async def try_call_node[Q: Message, R: Message](
+    channel: Channel, method: Method[Q, R], request: Q
+) -> R | None:
     """Makes one call with a short timeout and closes `channel`. Returns None if the call fails."""
     try:
         return await call_once(channel, method, request, _SHORT_TIMEOUT_S)
@@ -299,7 +315,7 @@ OpenChannel = Callable[[str], Channel]
 """Creates the channel to a "host:port" address. It sends nothing until it is used."""
 
 
-async def try_call_nodes(
+async def try_call_nodes[Q: Message, R: Message](
     open_channel: OpenChannel, addresses: Iterable[str], method: Method[Q, R], request: Q
 ) -> list[R | None]:
     """Calls several nodes at once. Returns their responses in order, with None for failures."""

@@ -25,6 +25,8 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
 from typing import Any, Final
 
+from google.protobuf.message import Message
+
 from kvstore.client.transport.channel import (
     CONNECT_TIMEOUT_S,
     DirectChannel,
@@ -43,7 +45,7 @@ from kvstore.client.transport.relays import (
 )
 from kvstore.net.http2.connecting import any_succeeds, wait_unless_busy
 from kvstore.net.http2.keep_alive import PeerDelay
-from kvstore.net.methods import Method, Q, R
+from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.parsing.values import is_loopback
 
@@ -175,7 +177,9 @@ class NodeConnection:
         for channel in (*self._tunnels, self._direct.channel):
             await channel.close()
 
-    def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+    def call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> Awaitable[R]:
         """Calls the node over whichever route reaches it. Raises CallFailed if the call fails."""
         if not self._is_open() and self._has_other_routes:
             return self._reach_and_call(method, request, timeout_s)
@@ -185,7 +189,9 @@ class NodeConnection:
         self._start_direct_retry_if_due()
         return route.call(method, request, timeout_s)
 
-    async def _reach_and_call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+    async def _reach_and_call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> R:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
         is_open = await self._wait_for_any_route(timeout_s)

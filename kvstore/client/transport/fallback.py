@@ -21,6 +21,8 @@ from functools import partial
 from random import Random
 from typing import Final
 
+from google.protobuf.message import Message
+
 from kvstore.client.transport.channel import (
     CONNECTING_S_MAX,
     STATUS,
@@ -33,7 +35,7 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.http2.connecting import any_succeeds
 from kvstore.net.http2.known_addresses import identity_checksum
-from kvstore.net.methods import Method, Q, R
+from kvstore.net.methods import Method
 from kvstore.net.status import NODE_KEY, OTHER_NODE, REASON_KEY, CallFailed
 
 IDENTIFY_TIMEOUT_S: Final = 1.0
@@ -79,7 +81,9 @@ class FallbackRoute:
         self._random = Random(node_id)
         self._is_lost = False
 
-    async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+    async def call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> R:
         """Calls the node, and repeats the call if a proxy passes it to another node.
 
         Raises CallFailed. If the attempts reach only other nodes, the route is marked as lost.

@@ -9,12 +9,10 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable
 from threading import RLock
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import ref
 
 from kvstore.net.native import new_rlock
-
-T = TypeVar("T")
 
 _fork_handlers: Final[dict[ref[Any], Callable[[Any], None]]] = {}
 pid = os.getpid()
@@ -23,7 +21,7 @@ _resetting: Final[dict[int, RLock]] = {}
 """A lock for each process, so that no process inherits its lock from a thread that holds it."""
 
 
-def register_fork_handler(owner: T, on_fork: Callable[[T], None]) -> None:
+def register_fork_handler[T](owner: T, on_fork: Callable[[T], None]) -> None:
     """Registers `on_fork(owner)` to be called in every forked child, before it uses a client.
 
     The registration does not keep `owner` alive.

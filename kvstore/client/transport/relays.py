@@ -7,11 +7,12 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from google.protobuf.message import Message
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
 from kvstore.client.transport.channel import Channel, NodeChannel
 from kvstore.client.transport.fallback import FallbackRoute, FallbackRoutes
-from kvstore.net.methods import Method, Q, R
+from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 
 RELAYS_PER_SEARCH: Final = 2
@@ -50,7 +51,9 @@ class RelayedRoute(FallbackRoute):
         self._calls = 0
         self._is_idle = asyncio.Event()
 
-    async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+    async def call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> R:
         """Calls the node. Raises CallFailed."""
         self._calls += 1
         try:

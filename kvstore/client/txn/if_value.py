@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from kvstore.client.values import Codec
 from kvstore.codec.change import Mutation
@@ -18,8 +18,6 @@ from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, PermissionDenied, condition_failed
 from kvstore.operations import Delete, Put, Touch
 from kvstore.operations.arguments import UNSET
-
-R = TypeVar("R")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +51,7 @@ def typed_condition(codec: Codec[Any] | None, write: Put | Delete | Touch) -> Ty
     return TypedCondition(codec, None) if write.if_value is None and not must_be_absent else None
 
 
-async def write_in_any_spelling(
+async def write_in_any_spelling[R](
     condition: TypedCondition,
     change: Mutation,
     write: Callable[[Mutation], Awaitable[R]],

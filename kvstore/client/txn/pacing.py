@@ -6,9 +6,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 SLICE_KEYS: Final = 1024
 """The number of keys after which a transaction lets the event loop run other tasks."""
@@ -105,13 +103,13 @@ class RequestWindow:
             self._has_shrunk.set()
 
 
-def slices_of(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+def slices_of[T](items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     """Yields `items` in slices of `size`."""
     for first in range(0, len(items), size):
         yield items[first : first + size]
 
 
-async def in_turns(items: Iterable[T], handle: Callable[[T], object]) -> None:
+async def in_turns[T](items: Iterable[T], handle: Callable[[T], object]) -> None:
     """Calls `handle` for each item, and lets other tasks run after each SLICE_KEYS of them."""
     for count, item in enumerate(items, 1):
         handle(item)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from copy import copy
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from kvstore.client.scan.ranges import parse_deleted_range, parse_range
 from kvstore.client.txn.key_queue import KeyQueueTurn
@@ -20,8 +20,6 @@ from kvstore.operations.arguments import UNSET, Unset, as_bytes, checked_flag
 if TYPE_CHECKING:
     from kvstore.client.base import AnyClient, ClientBase
     from kvstore.codec.change import Fence
-
-T = TypeVar("T")
 
 
 class AsyncTransaction(TransactionWrites[V]):
@@ -98,12 +96,12 @@ class AsyncTransaction(TransactionWrites[V]):
         view: Self = self._view(self._client._prefixed(prefix))
         return view
 
-    def with_codec(self, codec: Codec[T]) -> AsyncTransaction[T]:
+    def with_codec[T](self, codec: Codec[T]) -> AsyncTransaction[T]:
         """Returns a view of the same transaction that converts values with `codec`."""
         view: AsyncTransaction[T] = self._view(self._client._with_codec(codec))
         return view
 
-    def using(self, client: AnyClient[T]) -> AsyncTransaction[T]:
+    def using[T](self, client: AnyClient[T]) -> AsyncTransaction[T]:
         """Returns a view of the same transaction with the prefix and the codec of `client`.
 
         `client` must stem from the same constructor call as the client that began the transaction,

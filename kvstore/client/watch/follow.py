@@ -32,9 +32,7 @@ class Batch:
     watch: AsyncWatch[bytes]
 
 
-async def follow(
-    core: ClientCore, since: WatchCursor, timeout_s: float
-) -> AsyncGenerator[Batch, None]:
+async def follow(core: ClientCore, since: WatchCursor, timeout_s: float) -> AsyncGenerator[Batch]:
     """Yields the existing keys of the range of `since`, and then their changes.
 
     Loads all keys again if the cluster no longer has the next changes. Once it has yielded a batch,

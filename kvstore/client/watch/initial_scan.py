@@ -86,7 +86,7 @@ class InitialScan:
         while self._position.covered is not None:
             try:
                 await self._scan_leg(timeout_s, begin)
-            except (ScanExpired, Unavailable, ResourceExhausted):
+            except ScanExpired, Unavailable, ResourceExhausted:
                 if not has_begun:
                     raise
                 self._dispatcher.cluster.require_own_cluster()

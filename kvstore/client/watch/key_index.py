@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
 from kvstore.codec.key_ranges import KeyRange, merge_ranges
 from kvstore.codec.scan import common_prefix_length
-
-T = TypeVar("T")
 
 
 def covering_ranges(ranges: Iterable[KeyRange], at_most: int) -> tuple[KeyRange, ...]:
@@ -37,7 +34,7 @@ def _gap_prefix_length(before: KeyRange, after: KeyRange) -> int:
     return common_prefix_length(before[1] or b"", after[0])
 
 
-class SubscriberIndex(Generic[T]):
+class SubscriberIndex[T]:
     """Finds the subscribers of a key by binary search."""
 
     def __init__(self) -> None:

@@ -7,7 +7,7 @@ import logging
 import os
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from contextlib import aclosing, suppress
-from typing import Any, Final, Generic, Self, TypeVar, cast, overload
+from typing import Any, Final, Generic, Self, cast, overload
 
 from kvstore.client.base import ClientBase
 from kvstore.client.lock_records import is_lock_record
@@ -23,8 +23,6 @@ from kvstore.errors import (
     ResourceExhausted,
 )
 from kvstore.operations.arguments import as_bytes, checked_int, checked_wait_s
-
-D = TypeVar("D")
 
 LIVE_BYTES_MAX: Final = 64 << 20
 ENTRY_COST_BYTES: Final = 128
@@ -88,7 +86,7 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
     @overload
     def get(self, key: bytes | str, /) -> V | None: ...
     @overload
-    def get(self, key: bytes | str, /, default: D) -> V | D: ...
+    def get[D](self, key: bytes | str, /, default: D) -> V | D: ...
     def get(self, key: bytes | str, default: Any = None) -> Any:
         """Returns the value of `key`, or `default` if the key does not exist."""
         stored = self._lookup(key)

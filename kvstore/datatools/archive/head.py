@@ -61,6 +61,6 @@ def read_head(store: Store) -> tuple[Head | CorruptionError | None, str | None]:
         head = Head(**fields)
         if checksum == head._checksum():
             return head, tag
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         pass
     return CorruptionError(f"{store.describe(HEAD)} is damaged"), tag

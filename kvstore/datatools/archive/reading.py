@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 from kvstore.backup.increment_file import IncrementReader, StoredMark
 from kvstore.backup.reader import BackupReader
@@ -15,8 +15,6 @@ from kvstore.datatools.archive.names import Base, Increment
 from kvstore.datatools.archive.store import Store
 from kvstore.datatools.archive.timeline import Timeline
 from kvstore.errors import ConfigurationError, CorruptionError
-
-F = TypeVar("F", bound=Base | Increment)
 
 SAMPLE_FILES_MAX: Final = 500
 SAMPLE_BYTES_MAX: Final = 64 << 20
@@ -109,7 +107,7 @@ def _read_if_small(store: Store, file: Base | Increment) -> bytes | None:
         return None  # the caller tries again, and reports the error
 
 
-def prefetched(
+def prefetched[F: Base | Increment](
     store: Store, files: Iterable[F], kept: KeptFiles | None = None
 ) -> Iterator[tuple[F, bytes | None]]:
     """Yields `files` in order, each with its contents if they were read ahead, or else None."""

@@ -34,11 +34,11 @@ class BackupTable:
         row = self._database.execute("SELECT record FROM records WHERE key = ?", (key,)).fetchone()
         return None if row is None else decode_record(row[0])
 
-    def pairs(self, client: AsyncClient, prefix: bytes) -> AsyncGenerator[KeyPair, None]:
+    def pairs(self, client: AsyncClient, prefix: bytes) -> AsyncGenerator[KeyPair]:
         """Yields, in order, each key that is in the table, or in the cluster under `prefix`."""
         return diff(self._sorted(), client.scan_records(prefix=prefix))
 
-    async def _sorted(self) -> AsyncGenerator[tuple[bytes, Record], None]:
+    async def _sorted(self) -> AsyncGenerator[tuple[bytes, Record]]:
         for each in self.records():
             yield each
 

@@ -10,31 +10,27 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from kvstore import Record
 
 _EXAMPLES_MAX: Final = 5
 
-T_co = TypeVar("T_co", covariant=True)
-Left = TypeVar("Left", bound=tuple[Any, ...])
-Right = TypeVar("Right", bound=tuple[Any, ...])
 
-
-class Stream(Protocol[T_co]):
+class Stream[T](Protocol):
     """An async iterator that has to be closed, such as a scan."""
 
-    def __aiter__(self) -> AsyncIterator[T_co]: ...
+    def __aiter__(self) -> AsyncIterator[T]: ...
 
-    def __anext__(self) -> Awaitable[T_co]: ...
+    def __anext__(self) -> Awaitable[T]: ...
 
     def aclose(self) -> Awaitable[None]:
         """Ends the iteration."""
 
 
-async def merge_by_key(
+async def merge_by_key[Left: tuple[Any, ...], Right: tuple[Any, ...]](
     lefts: Stream[Left], rights: Stream[Right]
-) -> AsyncGenerator[tuple[bytes, Left | None, Right | None], None]:
+) -> AsyncGenerator[tuple[bytes, Left | None, Right | None]]:
     """Yields each key of two streams with its row in either, and closes the streams.
 
     A row begins with its key, and each stream is sorted by key.
@@ -109,7 +105,7 @@ class KeyPair(NamedTuple):
 
 async def diff(
     originals: Stream[tuple[bytes, Record]], copies: Stream[tuple[bytes, Record]]
-) -> AsyncGenerator[KeyPair, None]:
+) -> AsyncGenerator[KeyPair]:
     """Yields each key of two sorted streams with its records, and closes the streams."""
     async with aclosing(merge_by_key(originals, copies)) as rows:
         async for key, original, copy in rows:

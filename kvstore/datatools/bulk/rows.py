@@ -27,7 +27,7 @@ def is_gateway_state(key: bytes) -> bool:
     return _GATEWAY_STATE in key
 
 
-class Row(NamedTuple, Generic[V_co]):
+class Row(NamedTuple, Generic[V_co]):  # noqa: UP046 - mypy would not infer the covariance
     """What a key has to become."""
 
     key: bytes

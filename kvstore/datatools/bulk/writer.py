@@ -10,14 +10,12 @@ import pickle
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import starmap
 from tempfile import SpooledTemporaryFile
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore.datatools.bulk.rows import Row, Update
 from kvstore.datatools.bulk.scratch import scratch_database
 from kvstore.gateways.redis.tree.layout import is_sweeper_key
 from kvstore.gateways.redis.write_order import Step, step_of
-
-R = TypeVar("R", bound=Update)
 
 _SCHEMA: Final = "CREATE TABLE held (key BLOB PRIMARY KEY, value BLOB, ttl_ms INT, line INT)"
 
@@ -53,7 +51,7 @@ async def write_in_order(
         await write_all(starmap(Row, puts))
 
 
-def sweeper_keys_last(rows: Iterable[R]) -> Iterator[R]:
+def sweeper_keys_last[R: Update](rows: Iterable[R]) -> Iterator[R]:
     """Yields `rows`, but holds back the sweeper's keys in a temporary file until the end."""
     held = 0
     with SpooledTemporaryFile(BATCH_BYTES) as spool:
@@ -68,7 +66,7 @@ def sweeper_keys_last(rows: Iterable[R]) -> Iterator[R]:
             yield pickle.load(spool)  # noqa: S301 - written above
 
 
-def in_steps(rows: Iterable[R], first: Step = Step.PUT_PAGES) -> list[list[R]]:
+def in_steps[R: Update](rows: Iterable[R], first: Step = Step.PUT_PAGES) -> list[list[R]]:
     """Splits `rows` into lists to write one after the other. Steps before `first` join it."""
     steps: dict[Step, list[R]] = {}
     for row in rows:
@@ -76,7 +74,7 @@ def in_steps(rows: Iterable[R], first: Step = Step.PUT_PAGES) -> list[list[R]]:
     return [steps[each] for each in sorted(steps)]
 
 
-def in_batches(rows: Iterable[R]) -> Iterator[list[R]]:
+def in_batches[R: Update](rows: Iterable[R]) -> Iterator[list[R]]:
     """Yields `rows` in lists of at most BATCH_KEYS, and about BATCH_BYTES."""
     batch, size = [], 0
     for row in rows:

@@ -175,7 +175,7 @@ class JsonStream:
             self._complete_scalar()
         try:
             value, end = _DECODER.raw_decode(self._text, self._at)
-        except (RecursionError, ValueError):
+        except RecursionError, ValueError:
             value, end = self._read_multi_chunk_value()
         self._advance(end)
         return value

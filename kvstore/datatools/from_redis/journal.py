@@ -254,6 +254,6 @@ def _fields(value: bytes, version: int) -> Sequence[Any]:
     """Returns the fields after the version, or none if `value` has another format."""
     try:
         found, *fields = msgpack.unpackb(value)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return ()
     return fields if found == version else ()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore import AsyncClient, Record, Unavailable
 from kvstore.datatools.from_redis.elements import (
@@ -42,8 +42,6 @@ STAGING: Final = b"\xff\x02"
 """The bytes after a database's prefix that mark a staging key."""
 STAGING_TTL_MS: Final = 600_000
 _TIMEOUT_S: Final = 60.0
-
-T = TypeVar("T")
 
 
 class GatewayTarget:
@@ -177,11 +175,13 @@ class GatewayTarget:
             for element in await read(read_stream_state) if kind is ValueType.STREAM else ():
                 if isinstance(element, Group):
                     await read_pages(partial(read_pending, element.name))
-        except (StalePage, RedisError):
+        except StalePage, RedisError:
             return None
         return digest.value
 
-    async def _run(self, database: int, function: Callable[[RedisTransaction], Awaitable[T]]) -> T:
+    async def _run[T](
+        self, database: int, function: Callable[[RedisTransaction], Awaitable[T]]
+    ) -> T:
         """Runs `function` like a Redis command: in a transaction, and again after conflicts."""
 
         async def handler(txn: RedisTransaction, _arguments: list[bytes]) -> Reply:

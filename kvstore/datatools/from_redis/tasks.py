@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, Callable, Coroutine, Iterable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-async def run_all(jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def run_all[T](jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Returns the results of `jobs` in order, or raises the first error."""
     try:
         async with asyncio.TaskGroup() as group:
@@ -19,7 +17,7 @@ async def run_all(jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     return [task.result() for task in tasks]
 
 
-async def for_each(
+async def for_each[T](
     items: AsyncIterable[T], work: Callable[[T], Coroutine[Any, Any, None]], at_once: int
 ) -> None:
     """Runs `work` on all `items`, on up to `at_once` at a time. No item may be None."""

@@ -63,7 +63,7 @@ class Version(NamedTuple):
 
 def list_versions(
     past: Past, selection: Selection, since_ms: int | None, *, is_limited: bool = False
-) -> Generator[Version | Gap, None, None]:
+) -> Generator[Version | Gap]:
     """Yields the changes and gaps from the newest back to `since_ms`, and then the states that the
     keys had before.
 
@@ -77,7 +77,7 @@ def list_versions(
 
 def count_changes(
     past: Past, selection: Selection, since_ms: int | None
-) -> Generator[tuple[int, Counter[Kind]] | Gap, None, None]:
+) -> Generator[tuple[int, Counter[Kind]] | Gap]:
     """Yields the gaps, and each time at which keys changed, with their number for each kind."""
     with scratch_database(_SCHEMA) as database:
         found = _Listing(past, selection, _Queue(database), with_states=False).run(since_ms)
@@ -153,7 +153,7 @@ class _Listing:
             for key, old, new in differences(past, self._selection, before, after):
                 if kind := _kind_of(old, new, clock_of(key, mark)):
                     yield Version(after.time_ms, kind, key, new)
-        except (BrokenChain, DamagedFile):
+        except BrokenChain, DamagedFile:
             return 0  # the walk through the increments names the file
         yield gap
         self._queue.forget_states()

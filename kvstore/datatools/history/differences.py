@@ -48,7 +48,7 @@ def has_expired(record: Record | None, clock_ms: float) -> bool:
 
 def differences(
     past: Past, selection: Selection, before: Increment, after: Increment
-) -> Generator[Difference, None, None]:
+) -> Generator[Difference]:
     """Yields the keys whose records differ between two marks, in order.
 
     Raises BrokenChain or DamagedFile, before the first key, if either state is unknown.

@@ -63,7 +63,7 @@ class LaterWrites:
                     await require_watchable(client, self._selection.prefix)
                     await changed.start(since)
                     await changed.catch_up(now)
-            except (HistoryGone, PermissionDenied):
+            except HistoryGone, PermissionDenied:
                 self.is_complete = False
             self.keys.update(*changed.by_partition.values())
         return len(self.keys) > known

@@ -84,9 +84,7 @@ async def plan_overwrite(
     return plan
 
 
-def _pairs(
-    source: AsyncClient, target: AsyncClient, prefix: bytes
-) -> AsyncGenerator[KeyPair, None]:
+def _pairs(source: AsyncClient, target: AsyncClient, prefix: bytes) -> AsyncGenerator[KeyPair]:
     originals = labelled("source", source.scan_records(prefix=prefix))
     return diff(originals, labelled("target", target.scan_records(prefix=prefix)))
 

@@ -93,7 +93,7 @@ async def _recorded_ms(client: AsyncClient, key: bytes, fence: Fence) -> int | N
         await client.delete(key, fence=fence)
     except Fenced as record:
         return record.token - _NO_PROMOTION
-    except (PermissionDenied, ReadOnly):
+    except PermissionDenied, ReadOnly:
         return None
     return 0
 

@@ -6,14 +6,13 @@ from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from datetime import UTC, datetime
 from itertools import count
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 from kvstore import AsyncClient, InvalidArgument, KVStoreError, Receipt
 from kvstore.codec.routing import partition_for
 from kvstore.datatools.bulk.pairs import Stream
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 
-T = TypeVar("T")
 Side = Literal["source", "target"]
 Warn = Callable[[str], None]
 """Receives a message for the operator."""
@@ -51,7 +50,7 @@ def without_label(problem: KVStoreError) -> str:
     return getattr(problem, _UNLABELLED, str(problem))
 
 
-async def labelled(side: Side, stream: Stream[T]) -> AsyncGenerator[T, None]:
+async def labelled[T](side: Side, stream: Stream[T]) -> AsyncGenerator[T]:
     """Yields the items of `stream`, labels its errors with `side`, and closes it."""
     with label_errors(side):
         async with aclosing(stream):

@@ -131,7 +131,7 @@ def decode_state(value: bytes) -> MirrorState | None:
     """Returns the state in the value of a state key, or None if this release cannot read it."""
     try:
         return _FirstFormat.model_validate_json(value).upgraded()
-    except (ValidationError, CodecError):
+    except ValidationError, CodecError:
         pass
     try:
         return MirrorState.model_validate_json(value)

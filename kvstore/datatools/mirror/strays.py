@@ -125,7 +125,7 @@ class StrayChanges:
         with label_errors("target"):
             return await current_revisions(self._target.client, self._target.prefix)
 
-    async def find(self) -> AsyncGenerator[Found, None]:
+    async def find(self) -> AsyncGenerator[Found]:
         """Yields the keys with a stray write. Call `revisions` first."""
         state = self._target.state
         if state.checked is None:
@@ -149,14 +149,14 @@ class StrayChanges:
                     if not own.execute("SELECT 1 FROM own WHERE digest = ?", (digest,)).fetchone():
                         yield key, record
 
-    async def _unfinished_work(self) -> AsyncGenerator[bytes, None]:
+    async def _unfinished_work(self) -> AsyncGenerator[bytes]:
         state = self._target.state
         yield state.unfinished
         if state.has_whole_increment:
             async for batch in self._stored.batches():
                 yield digests(batch)
 
-    async def _changed_after(self, checked: Mapping[int, int]) -> AsyncGenerator[Found, None]:
+    async def _changed_after(self, checked: Mapping[int, int]) -> AsyncGenerator[Found]:
         """Yields the keys that were put or deleted after the revisions `checked`."""
         target, since = self._target, self._since
         self._nominated = {

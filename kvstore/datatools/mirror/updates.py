@@ -58,7 +58,7 @@ class MarkUpdates:
         self._cluster = cluster
         self._warn = warn
 
-    async def batches(self, more_keys: Iterable[bytes]) -> AsyncGenerator[list[Update], None]:
+    async def batches(self, more_keys: Iterable[bytes]) -> AsyncGenerator[list[Update]]:
         """Yields the updates for the mark's changes and `more_keys`, and continues a full copy."""
         if self._target.state.upstream:
             await self._require_source_at_mark()
@@ -75,7 +75,7 @@ class MarkUpdates:
                 async for batch in differences:
                     yield batch
 
-    async def _differences(self, start: bytes) -> AsyncGenerator[list[Update], None]:
+    async def _differences(self, start: bytes) -> AsyncGenerator[list[Update]]:
         """Compares source and target from `start` on, for COPY_S_PER_MARK on a fast link."""
         target, now_s = self._target, asyncio.get_running_loop().time
         originals = labelled("source", self._mark.scan(start))

@@ -65,7 +65,7 @@ class Connection(HttpToolsProtocol):
             option = socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, limits.PIECE_BYTES
             transport.get_extra_info("socket").setsockopt(*option)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Parses `data`, and refuses a malformed or oversized request."""
         self._unset_keepalive_if_required()
         self._silent_s = 0.0
@@ -73,7 +73,7 @@ class Connection(HttpToolsProtocol):
             if not self._ignores_input:
                 self._parse(data[start : start + _SLICE_BYTES])
 
-    def _parse(self, data: bytes) -> None:
+    def _parse(self, data: bytes | memoryview) -> None:
         self._head_bytes += len(data)
         try:
             self.parser.feed_data(data)
@@ -88,7 +88,7 @@ class Connection(HttpToolsProtocol):
                 advice = "use HTTP/1.1, and percent-encode the URL"
                 self._refuse(Refusal(400, f"malformed request ({cause}): {advice}"))
 
-    def _parse_without_upgrade(self, rest: bytes) -> None:
+    def _parse_without_upgrade(self, rest: bytes | memoryview) -> None:
         """Parses a request again without its Upgrade header, which makes the parser skip the body.
 
         Java's HttpClient and `curl --http2` send that header.

@@ -11,7 +11,7 @@ from base64 import b64decode
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvstore import (
     AsyncClient,
@@ -33,7 +33,6 @@ ClientFactory = Callable[[str | None], AsyncClient]
 """Returns a new client that sends the token, if one is given, and has no other credentials."""
 FirstMap = Callable[[AsyncClient], Awaitable[ClusterMap]]
 """Connects a new client, and returns the cluster map that the client has received."""
-T = TypeVar("T")
 
 _REFUSAL_KEPT_S: Final = 1.0
 _RECHECK_TIMEOUT_S: Final = 2.0
@@ -91,7 +90,7 @@ class Logins:
                 return False
         return True
 
-    async def run(self, authorization: str | None, work: Callable[[Login], Awaitable[T]]) -> T:
+    async def run[T](self, authorization: str | None, work: Callable[[Login], Awaitable[T]]) -> T:
         """Runs `work` with the login for an Authorization header."""
         token = None if authorization is None else _token_in(authorization)
         while (login := self._logins.get(token)) is None:

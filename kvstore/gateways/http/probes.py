@@ -28,7 +28,7 @@ def partition_probes(login: Login, prefix: bytes = b"") -> list[Probe]:
     async def is_readable(key: bytes) -> bool:
         try:
             await login.client.exists(key, timeout_s=OUTAGE_S)
-        except (Unavailable, ResourceExhausted):
+        except Unavailable, ResourceExhausted:
             return False
         return True
 

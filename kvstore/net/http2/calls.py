@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from math import inf
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2.connection import Connection
@@ -36,8 +36,6 @@ _STRICT_PING_S: Final = 20.0
 _STRICT_PEERS_MAX: Final = 1024
 _strict_peers: Final[set[str]] = set()
 """The authorities that have ended a connection of this process with "too_many_pings"."""
-
-R = TypeVar("R")
 
 
 def status_in(trailers: Mapping[str, str]) -> CallStatus:
@@ -202,7 +200,7 @@ class UnaryCall(CallStream):
         return inf
 
 
-class ReadStream(CallStream, Generic[R]):
+class ReadStream[R](CallStream):
     """A server-streaming call. It needs a connection of its own, because reading from the peer
     pauses while too many messages wait for the reader."""
 
@@ -375,7 +373,7 @@ class ClientConnection(Connection):
         calls = [each for each in self.streams.values() if isinstance(each, UnaryCall)]
         self._set_deadline_timer(min([call.expire(now_s) for call in calls], default=inf))
 
-    def read_stream(
+    def read_stream[R](
         self,
         method: str,
         request: bytes,

@@ -41,7 +41,7 @@ _NOTSENT_LOWAT: Final[int] = (
 """A Python that was built with old C headers, such as conda's, does not name this option."""
 _THIN_LINEAR_TIMEOUTS: Final[int] = 16 if sys.platform == "linux" else 0
 """With few packets in flight, as with heartbeats, TCP then resends a lost one six times before it
-backs off. Python names this option only from 3.12 on."""
+backs off. Not every build of Python names this option."""
 
 
 class FlowControlledWriter:

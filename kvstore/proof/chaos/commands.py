@@ -13,12 +13,9 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from kvstore.errors import Unavailable
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _TIMEOUT_S: Final = 20.0
 _POLL_S: Final = 0.05
@@ -27,7 +24,7 @@ _DEAD_STATES: Final = ("Z", "X")
 """The states of a dead process in /proc/PID/stat, after the command name in parentheses."""
 
 
-async def in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def in_thread[**P, T](work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Runs `work` in a thread and returns its result.
 
     Waits for `work` to finish even if the caller is cancelled, so that two actions on one cluster
@@ -175,7 +172,7 @@ def is_running(pid: int) -> bool:
     """Returns whether process `pid` exists and is not a zombie."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return stat.rpartition(")")[2].split()[0] not in _DEAD_STATES
 

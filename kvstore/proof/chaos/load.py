@@ -141,7 +141,7 @@ class ChaosLoad:
                         for number, workload in numbered
                     )
                 )
-        except (TimeoutError, KVStoreError):
+        except TimeoutError, KVStoreError:
             return False
         return True
 

@@ -26,7 +26,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from pathlib import Path
 from struct import Struct
-from typing import Final, TypeVarTuple
+from typing import Final
 
 import uvloop
 
@@ -46,8 +46,6 @@ _POLL_EVERY_S: Final = 0.02
 """In machine time: the longest that a timer takes to notice that the clock was moved."""
 _EARLY_S_MAX: Final = 0.001
 """uvloop rounds its timers to milliseconds."""
-
-Ts = TypeVarTuple("Ts")
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,7 +214,7 @@ class MovedLoop(uvloop.Loop):
         """Returns the time of the moved clock."""
         return self._clock.monotonic_s()
 
-    def call_later(
+    def call_later[*Ts](
         self,
         delay: float,
         callback: Callable[[*Ts], object],
@@ -226,7 +224,7 @@ class MovedLoop(uvloop.Loop):
         """Schedules `callback` to run after `delay` seconds on the moved clock."""
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
-    def call_at(
+    def call_at[*Ts](
         self,
         when: float,
         callback: Callable[[*Ts], object],

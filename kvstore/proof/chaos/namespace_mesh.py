@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from threading import Lock
-from typing import Final, ParamSpec
+from typing import Final
 
 from kvstore.errors import ConfigurationError, InvariantViolation
 from kvstore.local import Place
@@ -20,8 +20,6 @@ from kvstore.proof.chaos.hosts.delay_line import why_delays_unavailable
 from kvstore.proof.chaos.hosts.filters import CUT, RESET, PacketFilter
 from kvstore.proof.chaos.hosts.network import HostNetwork
 from kvstore.proof.chaos.mesh import CLIENTS, Mesh, SenderReceiver, both_ways
-
-P = ParamSpec("P")
 
 _RESET_S: Final = 0.2
 """How long connections are reset: long enough for a heartbeat to be sent on each."""
@@ -132,7 +130,9 @@ class NamespaceMesh(Mesh):
         """Kills any remaining nodes and tears down the network."""
         await self._change(self._network.close)
 
-    async def _change(self, work: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
+    async def _change[**P](
+        self, work: Callable[P, object], *args: P.args, **kwargs: P.kwargs
+    ) -> None:
         """Runs `work` in a thread, after any other change has finished."""
 
         def locked() -> None:

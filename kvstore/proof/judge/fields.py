@@ -6,18 +6,16 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum
 from itertools import count
-from typing import IO, AnyStr, Final, TypeVar
+from typing import IO, AnyStr, Final
 
 from kvstore.errors import ConfigurationError
 
-T = TypeVar("T")
-E = TypeVar("E", bound=Enum)
 JsonObject = Mapping[str, object]
 _SHOWN_MAX: Final = 60
 LINE_BYTES_MAX: Final = 64 << 20
 
 
-def bounded_lines(file: IO[AnyStr], name: str) -> Iterator[AnyStr]:
+def bounded_lines[AnyStr: (bytes, str)](file: IO[AnyStr], name: str) -> Iterator[AnyStr]:
     """Yields the lines of the file `name`. Raises ConfigurationError for one that is too long."""
     for number in count(1):
         line = file.readline(LINE_BYTES_MAX + 1)
@@ -47,7 +45,7 @@ def signed_integer(record: JsonObject, name: str) -> int:
     return value
 
 
-def optional(read: Callable[[JsonObject, str], T], record: JsonObject, name: str) -> T | None:
+def optional[T](read: Callable[[JsonObject, str], T], record: JsonObject, name: str) -> T | None:
     """Parses the field `name` with `read`, or returns None if the field is null or missing."""
     return None if record.get(name) is None else read(record, name)
 
@@ -92,7 +90,7 @@ def one_of(record: JsonObject, name: str, known: Sequence[str]) -> str:
     return value
 
 
-def enum_member(record: JsonObject, name: str, kind: type[E]) -> E:
+def enum_member[E: Enum](record: JsonObject, name: str, kind: type[E]) -> E:
     """Returns the member of the enum `kind` whose value is in the field."""
     try:
         return kind(record.get(name))

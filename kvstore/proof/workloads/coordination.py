@@ -147,7 +147,7 @@ class _Election:
                 async for term in terms:
                     with suppress(KVStoreError):
                         await self._lead(member, term)
-        except (Unauthenticated, PermissionDenied):
+        except Unauthenticated, PermissionDenied:
             raise
         except KVStoreError as problem:
             raise Violation(_PROMISE, f"a campaign raised {problem!r}") from problem

@@ -211,7 +211,7 @@ async def _is_local(listen: str) -> bool:
     """Returns whether the host in `listen` stands only for loopback addresses."""
     try:
         ips = await resolve_host(parse_address(listen)[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False  # the name may resolve by the time that the node binds it
     return all(ip_address(ip).is_loopback for ip in ips)
 

@@ -17,7 +17,7 @@ def check_node_platform() -> None:
     if _is_missing("rocksdict"):
         raise ConfigurationError(
             "nodes need rocksdict, which kvstore installs only on Linux and macOS on x86-64"
-            " and ARM64, up to Python 3.14: run nodes on such a system, or build a wheel of"
+            " and ARM64, with Python 3.14: run nodes on such a system, or build a wheel of"
             " rocksdict from its repository"
         )
 

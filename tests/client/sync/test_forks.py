@@ -28,7 +28,7 @@ kv.put("parent", "1")
 
 
 WARNINGS = ("-W", "default", "-W", "ignore:This process:DeprecationWarning")
-"""From 3.12 on, Python warns of every fork in a process that has threads."""
+"""Python warns of every fork in a process that has threads."""
 
 
 def run(background: BackgroundCluster, program: str) -> None:
@@ -112,9 +112,6 @@ def test_the_first_call_may_be_in_an_exit_handler(background: BackgroundCluster)
     program = """
 import atexit, sys
 from kvstore import Client
-from kvstore.net import native
-def refuse(*_): raise RuntimeError("can't create new thread at interpreter shutdown")
-native._start_thread = refuse  # as in Python 3.12.1
 atexit.register(lambda: print(Client(sys.argv[1], timeout_s=20).increment("count")))
 """
     command = [sys.executable, *WARNINGS, "-c", program, background.cluster.endpoints[0]]

@@ -10,12 +10,11 @@ from enum import Enum, StrEnum
 from functools import partial
 from itertools import count
 from random import Random
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from uuid import UUID
 
 import pydantic
 from pydantic import AfterValidator, Field, create_model
-from typing_extensions import TypedDict
 
 NAMES = ("a", "b", "c")
 """So few that the classes of a union often look alike, and that aliases meet names."""

@@ -11,12 +11,11 @@ from fractions import Fraction
 from ipaddress import IPv4Address
 from math import inf
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from pydantic import AnyUrl, BaseModel, RootModel, create_model
-from typing_extensions import TypedDict
 
 
 class Color(Enum):

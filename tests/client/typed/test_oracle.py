@@ -63,7 +63,7 @@ def is_whole(written, read):
 def round_trip(adapter, value):
     try:
         return adapter.validate_json(adapter.dump_json(value, round_trip=True, warnings=False))
-    except (ValueError, TypeError, ArithmeticError):
+    except ValueError, TypeError, ArithmeticError:
         return UNREADABLE
 
 

@@ -10,7 +10,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum
 from functools import partial
 from math import inf, nan
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -32,12 +32,9 @@ from pydantic import (
     model_serializer,
     model_validator,
 )
-from typing_extensions import TypedDict
 
 from kvstore import Codec, InvalidArgument
 from kvstore.client.typed.differences import Comparison
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -112,7 +109,7 @@ class Point(NamedTuple):
     x: int
 
 
-class Box(BaseModel, Generic[T]):
+class Box[T](BaseModel):
     content: T
 
 

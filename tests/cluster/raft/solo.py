@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from random import Random
-from typing import TypeVar
 
 from kvstore.cluster.ids import Index, ReplicaId, Term
 from kvstore.cluster.raft.config import RaftConfig
@@ -24,8 +23,6 @@ from kvstore.cluster.raft.messages import (
 )
 from kvstore.cluster.raft.ready import HardState, Ready, Role
 from tests.cluster.raft.memory_log import MemoryLogStorage
-
-M = TypeVar("M", bound=Message)
 
 ME = ReplicaId(1)
 TWO = ReplicaId(2)
@@ -250,7 +247,9 @@ class Solo:
         return sent
 
 
-def only(kind: type[M], messages: Iterable[Message], to: ReplicaId | None = None) -> list[M]:
+def only[M: Message](
+    kind: type[M], messages: Iterable[Message], to: ReplicaId | None = None
+) -> list[M]:
     """Those of `messages` of one kind, and to one peer if given."""
     return [m for m in messages if isinstance(m, kind) and (to is None or m.to == to)]
 

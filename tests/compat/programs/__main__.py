@@ -11,7 +11,7 @@ from . import coordination, reading, transactions, values
 
 
 def main(endpoints: str) -> None:
-    # Python's own warning, from 3.12 on.
+    # Python's own warning.
     warnings.filterwarnings("ignore", r"This process .* is multi-threaded", DeprecationWarning)
     results = {}
     for module in (coordination, reading, transactions, values):

@@ -234,7 +234,7 @@ def _run_after(command: Command, name: str, results: tuple[Any, ...] = ()) -> _R
         step = next(steps)
         for result in results:
             step = steps.send(result)
-    except (StopIteration, Failed):
+    except StopIteration, Failed:
         return None
     place: list[object] = [command, step]
     inner = steps

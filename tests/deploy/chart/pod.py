@@ -157,7 +157,7 @@ class Pod:
         try:
             connection.request("GET", probe["httpGet"]["path"])
             return connection.getresponse().status == http.HTTPStatus.OK
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
         finally:
             connection.close()

@@ -60,7 +60,7 @@ async def test_after_a_node_dies_a_cursor_resumes_and_a_consistent_scan_may_expi
         # The new leaders lack n2's views, so the scan fails unless it already had all their pages.
         try:
             seen += [key async for key, _ in consistent]
-        except (ScanExpired, Unavailable):
+        except ScanExpired, Unavailable:
             assert seen == KEYS[: len(seen)]
         else:
             assert seen == KEYS

@@ -221,6 +221,6 @@ def bad_history(random: Random, shape: RegisterHistoryConfig, plant: Plant) -> H
         try:
             if plant(random, history):
                 return history
-        except (StopIteration, IndexError):
+        except StopIteration, IndexError:
             continue  # too near the end, or no such operations on that key
     raise AssertionError("no place for a violation")

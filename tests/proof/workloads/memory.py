@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from enum import Enum
 from random import Random
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from kvstore.cluster import levels
 from kvstore.errors import DeadlineExceeded, OutcomeUnknown
@@ -16,7 +16,6 @@ from kvstore.proof.judge.operation import Operation
 from kvstore.proof.workloads.session import OperationJournal, RecordedResult
 from tests.support.virtual_time import clock_ns
 
-T = TypeVar("T")
 Change = Callable[[bytes | None], bytes]
 
 
@@ -56,7 +55,7 @@ class MemoryClient:
         self.random = random
         self.mistake = mistake
 
-    async def run(
+    async def run[T](
         self, function: Callable[[Any], Awaitable[T]], *, timeout_s: float | None = None
     ) -> T:
         """Retries `function` until it commits without a conflict."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind, TimeoutNow
@@ -26,7 +25,6 @@ from kvstore.server.replica.log.log_records import (
     decode_hard_state,
 )
 
-T = TypeVar("T")
 ONE, TWO = GroupId(1), GroupId(2)
 
 
@@ -51,7 +49,7 @@ class ManualWorker:
     def __init__(self) -> None:
         self.jobs: deque[Callable[[], None]] = deque()
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         def run() -> None:
             outcome: T | BaseException
             try:

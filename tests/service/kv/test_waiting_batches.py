@@ -81,7 +81,7 @@ async def test_a_refused_call_frees_its_memory_without_the_garbage_collector(val
     async def be_refused(context: Context) -> None:
         try:
             await burst.service.batch(request, context)
-        except (CallFailed, CallRefused):
+        except CallFailed, CallRefused:
             return
         pytest.fail("the call was served")
 

@@ -6,7 +6,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 import structlog
@@ -30,8 +30,6 @@ from kvstore.security.login import NO_LOGIN, with_token
 from kvstore.server.service.auth import audit
 from tests.simulation.clusters import a_cluster
 from tests.simulation.stage import Program, Stage
-
-T = TypeVar("T")
 
 RESERVE_BYTES = 1 << 18
 GET = Method(kv_pb2.GetRequest, kv_pb2.GetResponse)
@@ -89,7 +87,7 @@ class Site(Stage):
         self.manage(lambda users: users.grant(name, name))
         return self.operator.run(self.users.new_token(name))
 
-    async def call(
+    async def call[T](
         self, node: str, token: str | None, method: Method[Any, T], request: Any, timeout_s: float
     ) -> T:
         """Makes one gRPC call, in a task of `stranger`. Raises CallFailed."""
@@ -99,7 +97,7 @@ class Site(Stage):
             self._channels[node, token] = self.stranger.open_channel(self.cluster, address, login)
         return await self._channels[node, token].call(method, request, timeout_s)
 
-    def ask(
+    def ask[T](
         self, node: SimulatedNode, token: str | None, method: Method[Any, T], request: Any
     ) -> T:
         """Makes one gRPC call, and waits for its response. Raises CallFailed."""

@@ -109,7 +109,7 @@ async def outcomes(reads):
     async def outcome(read):
         try:
             return bool(await read)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             return REFUSED
 
     return set(await asyncio.gather(*map(outcome, reads)))

@@ -93,7 +93,7 @@ class Mark:
         witnesses = tuple(self._witnesses.values())
         return replace(self._since, revisions=self.revisions, witnesses=witnesses)
 
-    async def changes(self, more_keys: Iterable[bytes] = ()) -> AsyncGenerator[list[Entry], None]:
+    async def changes(self, more_keys: Iterable[bytes] = ()) -> AsyncGenerator[list[Entry]]:
         """Yields the increment, and the entries of `more_keys`, in batches of bounded size."""
         wanted = {each: dict.fromkeys(keys) for each, keys in self._changed.by_partition.items()}
         for key in more_keys:
@@ -106,7 +106,7 @@ class Mark:
             self._choose_witnesses(entries)
             yield entries
 
-    async def scan(self, start: bytes = b"") -> AsyncGenerator[Entry, None]:
+    async def scan(self, start: bytes = b"") -> AsyncGenerator[Entry]:
         """Yields all keys with the prefix from `start` on, in order."""
         snapshot = AsyncSnapshot(self._core, b"", value_of, None, self._views)
         partition_of = self._views.dispatcher.partition_of
@@ -255,7 +255,7 @@ class Increments:
     async def _require_same_logs(self, views: SnapshotViews) -> None:
         try:
             watermarks = await require_same_logs(views.dispatcher.cluster, self.position.watermarks)
-        except (SourceWentBack, Unavailable):  # all logs begin anew at a recovery
+        except SourceWentBack, Unavailable:  # all logs begin anew at a recovery
             self.position.require_same_cluster(await self._cluster_map())
             raise
         self.position = replace(self.position, watermarks=watermarks)

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from itertools import combinations
 from typing import Final
 
+from google.protobuf.message import Message
+
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId, group_of
@@ -22,7 +24,7 @@ from kvstore.cluster.splits import describe_split
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
-from kvstore.net.methods import Method, Q, R
+from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.recovery import reported_map
 from kvstore.security.access_format import decode_access
@@ -110,7 +112,7 @@ class RecoveryCalls:
             raise _too_old_error(address)
         return report
 
-    async def call(
+    async def call[Q: Message, R: Message](
         self, address: str, method: Method[Q, R], request: Q, timeout_s: float | None = None
     ) -> R | None:
         """Returns the node's response, or None if trying again may help."""

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from kvstore.gateways.redis.core.layout import ValueType
 from kvstore.gateways.redis.core.transaction import RedisTransaction
 from kvstore.gateways.redis.structures.structure import RedisCollection
 from kvstore.gateways.redis.tree.collection import StoredCollection
 from kvstore.gateways.redis.tree.layout import RootLocation
-
-S = TypeVar("S", bound=RedisCollection)
 
 
 def root_location(txn: RedisTransaction, key: bytes) -> RootLocation:
@@ -19,7 +15,7 @@ def root_location(txn: RedisTransaction, key: bytes) -> RootLocation:
     return RootLocation(database, txn.stored_key(key)[len(database) :])
 
 
-async def load(txn: RedisTransaction, key: bytes, structure: type[S]) -> S:
+async def load[S: RedisCollection](txn: RedisTransaction, key: bytes, structure: type[S]) -> S:
     """Returns the collection under `key`, which is empty if the key is absent."""
     unsaved = txn.unsaved.get(key)
     if unsaved is not None and unsaved[0] is structure.KIND:
@@ -27,12 +23,14 @@ async def load(txn: RedisTransaction, key: bytes, structure: type[S]) -> S:
     return _open(txn, key, structure, await txn.get(key, structure.KIND))
 
 
-def create(txn: RedisTransaction, key: bytes, structure: type[S]) -> S:
+def create[S: RedisCollection](txn: RedisTransaction, key: bytes, structure: type[S]) -> S:
     """Returns an empty collection. Saving it replaces whatever `key` holds, and its TTL."""
     return _open(txn, key, structure, None)
 
 
-def _open(txn: RedisTransaction, key: bytes, structure: type[S], payload: bytes | None) -> S:
+def _open[S: RedisCollection](
+    txn: RedisTransaction, key: bytes, structure: type[S], payload: bytes | None
+) -> S:
     collection = StoredCollection(
         txn.buffer.pages, root_location(txn, key), payload, structure.SEPARATOR_BYTES
     )

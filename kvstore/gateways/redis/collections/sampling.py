@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kvstore.gateways.redis.core.glob import compile_glob
 from kvstore.gateways.redis.core.numbers import INT_MAX, INT_MIN, parse_int
 from kvstore.gateways.redis.core.replies import LimitExceeded, RedisError, syntax_error
 from kvstore.gateways.redis.structures.maps import Item, MapCollection
-
-T = TypeVar("T")
 
 SCAN_COUNT_MAX: Final = 10_000
 REPEATED_SAMPLES_MAX: Final = 1_000_000
@@ -69,7 +67,7 @@ def parse_sample(words: list[bytes], keyword: bytes) -> SampleOptions:
     return SampleOptions(size, bool(options))
 
 
-async def sample(
+async def sample[T](
     collection: MapCollection, size: int, decode: Callable[[list[Item]], Sequence[T]]
 ) -> list[T]:
     """Returns random members: distinct ones if `size` is positive, else exactly `-size` of them."""

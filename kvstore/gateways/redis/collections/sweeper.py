@@ -281,7 +281,7 @@ class _DatabaseSweep:
             self._plan.suspect(self._id_in(owner))
         return skipped
 
-    async def _keys_of(self, owners: list[bytes]) -> AsyncGenerator[tuple[bytes, bytes], None]:
+    async def _keys_of(self, owners: list[bytes]) -> AsyncGenerator[tuple[bytes, bytes]]:
         """Yields the keys of the pages, and then of the registry entry, of each collection.
 
         `owners` are the keys of the entries, in order. Each key comes with its owner. Pages sort as

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from kvstore.gateways.redis.core.replies import (
     RedisError,
@@ -17,10 +17,9 @@ from kvstore.gateways.redis.core.replies import (
 from kvstore.gateways.redis.core.transaction import RedisTransaction
 from kvstore.gateways.redis.tree.errors import UnreadableCollection
 
-C = TypeVar("C")
-"""The context in which a command's function runs: a RedisTransaction, or a connection."""
-CommandHandler = Callable[[C, list[bytes]], Awaitable[Reply]]
-"""A command's function. It takes the arguments after the name, and must not modify that list."""
+type CommandHandler[C] = Callable[[C, list[bytes]], Awaitable[Reply]]
+"""A command's function. It takes a RedisTransaction or a connection, and the arguments after the
+name, and must not modify that list."""
 KeySpec = slice | Callable[[list[bytes]], Sequence[bytes]]
 """Finds the keys among the arguments. A function returns no keys if the arguments are invalid."""
 
@@ -102,7 +101,7 @@ class CommandCall:
             return error if isinstance(error, RedisError) else RedisError(f"ERR {error}")
 
 
-class CommandGroup(Generic[C]):
+class CommandGroup[C]:
     """The commands of one topic, such as "string"."""
 
     def __init__(self, name: str, flags: CommandFlag = CommandFlag.NONE) -> None:

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from enum import Enum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 
 class RedisError(Exception):
@@ -74,7 +74,7 @@ class VerbatimString(bytes):
     """A RESP3 verbatim string: text that clients display unchanged."""
 
 
-Reply: TypeAlias = (
+type Reply = (
     "bytes | str | int | float | NullArray | RedisError | Sequence[Reply] | Mapping[Any, Reply]"
     " | None"
 )

@@ -57,7 +57,7 @@ def decode_event(stored: bytes) -> KeyspaceEvent | None:
     """Returns the event that `stored` encodes, or None if it encodes none."""
     try:
         flags, database, name, *keys = decode_node(stored)[0].entries
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         return None
     return KeyspaceEvent(flags, _NUMBERS[database], name, keys) if database in _NUMBERS else None
 

@@ -211,7 +211,7 @@ class GatewayUsers:
             except BaseException:
                 user.release()
                 raise
-        except (Unauthenticated, InvalidArgument):
+        except Unauthenticated, InvalidArgument:
             raise wrong_password() from None
         return user
 

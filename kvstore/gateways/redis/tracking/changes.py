@@ -169,7 +169,7 @@ class UserTracking:
             pause_s = self._check_s
             try:
                 await self._watch(keys, first_try)
-            except* (PermissionDenied, Unauthenticated):
+            except* PermissionDenied, Unauthenticated:
                 pause_s = _REFUSED_S
             except* KVStoreError:
                 pass

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
 from math import inf
-from typing import TypeVar
 
 from kvstore.proof.judge.call import AccessAction, KeyAccess, MixedCall
 from kvstore.proof.judge.mixed.model import replay
@@ -21,9 +20,6 @@ from kvstore.proof.judge.mixed.schedule import Contradiction
 from kvstore.proof.judge.mixed.timeline import KeyState
 from kvstore.proof.judge.mixed.writes import WriteTimelines
 from kvstore.proof.judge.operation import Operation, OpOutcome
-
-L = TypeVar("L", bound=Hashable)
-R = TypeVar("R", bound=Hashable)
 
 
 def is_anonymous(call: MixedCall) -> bool:
@@ -101,7 +97,7 @@ def _candidates(
     return found
 
 
-def _find_unmatched(choices: Mapping[L, Sequence[R]]) -> L | None:
+def _find_unmatched[L: Hashable, R: Hashable](choices: Mapping[L, Sequence[R]]) -> L | None:
     """Finds a bipartite matching of items to their choices. Returns an unmatched item, or None."""
     matched_to: dict[R, L] = {}
 

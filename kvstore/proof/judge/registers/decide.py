@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore.proof.judge.operation import Operation
 from kvstore.proof.judge.registers.register import RegisterSteps, make_steps
@@ -15,7 +15,6 @@ from kvstore.proof.judge.registers.search import LinearizationSearch, RegisterVe
 _BEFORE_ALL_NS: Final = -1
 
 
-T = TypeVar("T")
 _POLL_EVERY = 256
 
 
@@ -129,7 +128,7 @@ def never_stop() -> bool:
     return False
 
 
-def interruptible(items: Iterable[T], should_stop: Callable[[], bool]) -> Iterator[T]:
+def interruptible[T](items: Iterable[T], should_stop: Callable[[], bool]) -> Iterator[T]:
     """Yields `items`, and raises OutOfTime once `should_stop` returns True."""
     for count, item in enumerate(items):
         if count % _POLL_EVERY == 0 and should_stop():

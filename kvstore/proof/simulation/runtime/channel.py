@@ -9,9 +9,11 @@ from functools import partial
 from random import Random
 from typing import Final
 
+from google.protobuf.message import Message
+
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S, CONNECTING_S_MAX
 from kvstore.net.http2.keep_alive import PeerDelay
-from kvstore.net.methods import Method, Q, R
+from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.connection import SimulatedConnection
 from kvstore.proof.simulation.runtime.kernel import Callback
@@ -275,7 +277,9 @@ class SimulatedChannel:
 
     # Calls
 
-    async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
+    async def call[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Q, timeout_s: float
+    ) -> R:
         """Makes a unary call and returns its response. Raises CallFailed if it fails."""
         response = await self.call_path(
             method.path,

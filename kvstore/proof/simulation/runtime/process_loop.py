@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextvars import Context
 from math import ceil
-from typing import Any, ClassVar, Final, TypeVar, TypeVarTuple
+from typing import Any, ClassVar, Final
 
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.runtime.kernel import (
@@ -24,9 +24,6 @@ from kvstore.proof.simulation.runtime.kernel import (
     ScheduledEvent,
     SimulatedProcess,
 )
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 # asyncio's types require an AbstractEventLoop, but it uses only part of that interface.
 _set_running_loop: Final[Any] = asyncio._set_running_loop
@@ -152,7 +149,7 @@ class ProcessLoop:
     def _exact_time(self) -> float:
         return self._start_s + (self.kernel.now_ns - self._origin_ns) * self.rate / NS_PER_S
 
-    def call_soon(
+    def call_soon[*Ts](
         self,
         callback: Callable[[*Ts], object],
         *args: *Ts,
@@ -167,11 +164,11 @@ class ProcessLoop:
             self._soon(handle)
         return handle
 
-    def call_soon_threadsafe(self, callback: Callable[[*Ts], object], *args: *Ts) -> _Handle:
+    def call_soon_threadsafe[*Ts](self, callback: Callable[[*Ts], object], *args: *Ts) -> _Handle:
         """Does the same as `call_soon`, since the simulation has only one thread."""
         return self.call_soon(callback, *args)
 
-    def call_later(
+    def call_later[*Ts](
         self,
         delay: float,
         callback: Callable[[*Ts], object],
@@ -181,7 +178,7 @@ class ProcessLoop:
         """Schedules `callback` to run after `delay` local seconds."""
         return self._call_in(delay, callback, args)
 
-    def call_at(
+    def call_at[*Ts](
         self,
         when: float,
         callback: Callable[[*Ts], object],
@@ -204,7 +201,7 @@ class ProcessLoop:
             self.kernel.schedule_at(handle.due_ns, handle)
         return handle
 
-    def run_in_executor(
+    def run_in_executor[T, *Ts](
         self,
         executor: object,
         func: Callable[[*Ts], T],
@@ -228,7 +225,7 @@ class ProcessLoop:
         """Returns a future that is bound to this loop."""
         return _new_future(loop=self)
 
-    def create_task(
+    def create_task[T](
         self,
         coro: Generator[Any, None, T] | Coroutine[Any, Any, T],
         *,
@@ -340,7 +337,7 @@ class _Handle(ScheduledEvent):
         _set_running_loop(loop)
         try:
             callback(*self._args)
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             raise
         except BaseException as problem:
             loop.call_exception_handler({"message": f"{self!r} raised", "exception": problem})

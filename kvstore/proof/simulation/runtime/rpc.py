@@ -167,7 +167,7 @@ def _ignore_failure(_problem: CallFailed) -> None:
 
 
 @coroutine
-def _suspend() -> Generator[None, None, None]:
+def _suspend() -> Generator[None]:
     yield
 
 

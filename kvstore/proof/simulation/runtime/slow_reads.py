@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.server.storage.engine.engine import (
@@ -21,8 +21,6 @@ from kvstore.server.storage.engine.engine import (
     WriteBatch,
     no_short_scan,
 )
-
-T = TypeVar("T")
 
 _LATE_SHARE: Final = 0.02
 _LATE_S_MAX: Final = 1.5
@@ -166,7 +164,7 @@ class ReadWorker:
         self._random = random
         self._is_closed = False
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Runs `job` at once, so that its data can go stale, and reports the outcome later."""
         outcome: T | BaseException
         try:
@@ -178,7 +176,7 @@ class ReadWorker:
             takes_s = self._random.uniform(0.0, _LATE_S_MAX)
         self._loop.call_later(takes_s, self._report, done, outcome)
 
-    def _report(self, done: Callable[[T], None], outcome: T) -> None:
+    def _report[T](self, done: Callable[[T], None], outcome: T) -> None:
         if not self._is_closed:
             done(outcome)
 

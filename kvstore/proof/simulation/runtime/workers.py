@@ -8,12 +8,10 @@ from dataclasses import dataclass
 from functools import partial
 from math import inf
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-
-T = TypeVar("T")
 
 _OPERATIONS_PER_WRITE: Final = 8
 """More file operations than a write needs, even one that starts a new segment."""
@@ -73,7 +71,7 @@ class LogWorker:
         self._last_stall_s = -inf
         """When a write last exceeded TIMEOUT_S."""
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Queues `job`. `done` later receives its result or exception."""
         self._jobs.append(_Job(job, done))
         if len(self._jobs) == 1:
@@ -156,7 +154,7 @@ class FlushWorker:
         self._free_at_s = 0.0
         self._is_closed = False
 
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Queues `job`. `done` receives its result some time after it has run."""
         begins_s = max(self._free_at_s, self._loop.time())
         takes_s = self._random.expovariate(1 / _FLUSH_S_MEAN)
@@ -168,7 +166,7 @@ class FlushWorker:
         """Drops the jobs that have not begun. A node that stops does its own final flush."""
         self._is_closed = True
 
-    def _run(
+    def _run[T](
         self, job: Callable[[], T], done: Callable[[T | BaseException], None], report_at_s: float
     ) -> None:
         if self._is_closed:
@@ -181,7 +179,7 @@ class FlushWorker:
         self._loop.call_at(report_at_s, self._report_result, done, outcome)
         self._on_flushed()
 
-    def _report_result(
+    def _report_result[T](
         self, done: Callable[[T | BaseException], None], outcome: T | BaseException
     ) -> None:
         if not self._is_closed:

@@ -44,7 +44,7 @@ def is_frozen(files: FileSystem, path: str) -> bool:
     """
     try:
         return files.exists(posixpath.join(path, RECOVERY_NAME))
-    except (NotADirectoryError, PermissionError):
+    except NotADirectoryError, PermissionError:
         return False  # opening the directory fails next, with a message that says what to do
 
 

@@ -186,7 +186,7 @@ def _stored_map(directory: DataDirectory, dependencies: NodeDependencies) -> Clu
     try:
         with dependencies.read_engine(directory.engine_folder) as engine:
             return None if engine is None else MetaStateMachine(engine).map
-    except (CodecError, CorruptionError):
+    except CodecError, CorruptionError:
         return None
 
 

@@ -148,7 +148,7 @@ async def check_listed_cluster(
     not start beside."""
     try:
         identity = read_identity(files, str(settings.data_dir))
-    except (KVStoreError, OSError):
+    except KVStoreError, OSError:
         return  # reported when the node opens the directory
     if identity is not None and identity.cluster_id is not None:
         await _check_not_foreign(settings, identity, open_channel)

@@ -147,7 +147,7 @@ async def _resolve(addresses: Iterable[str]) -> list[str]:
         host, port = parse_address(address)
         try:
             ips = await resolve_host(host)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             resolved.append(address)  # counts as a silent node
         else:
             resolved.extend(f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip in ips)

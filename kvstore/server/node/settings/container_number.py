@@ -39,7 +39,7 @@ def _container_number() -> str:
         # Python's own lookup would stop at /etc/hosts, which has only the container's id.
         command = ["getent", "-s", "dns", "hosts", address]
         names = subprocess.check_output(command, text=True, timeout=_TIMEOUT_S)  # noqa: S603
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         names = ""
     found = _NUMBERED.search(names)
     if found is None:

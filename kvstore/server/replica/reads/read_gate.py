@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import ResourceExhausted
@@ -18,8 +17,6 @@ from kvstore.server.replica.disk.range_reads import RangeReads
 from kvstore.server.replica.reads.read_server import RESPONSE_BYTES_MAX
 from kvstore.server.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.server.storage.state.partition_view import ExpiredRunTooLong
-
-R = TypeVar("R", bound=ReadRequest)
 
 COLD_KEYS_MAX = 1024
 """The most keys that one request reads from disk: their blocks fit into the smallest block cache.
@@ -41,7 +38,7 @@ class ReadGate:
         """Whether a range may be read now."""
         return self._ranges.has_time
 
-    def when_cached(
+    def when_cached[R: ReadRequest](
         self,
         group: GroupId,
         request: R,

@@ -10,15 +10,13 @@ removal. The client's index (client/watch/key_index.py) is built for fast lookup
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from kvstore.codec.key_ranges import KeyRange, KeyRangeSet
 from kvstore.codec.scan import common_prefix_length
 
 PREFIX_BYTES_MAX: Final = 64
 """The longest indexed prefix. A key needs at most this many lookups, plus one."""
-
-T = TypeVar("T")
 
 
 class WatchedRanges(KeyRangeSet):
@@ -48,7 +46,7 @@ def range_prefix(start: bytes, end: bytes | None) -> bytes:
     return start[:length]
 
 
-class PrefixIndex(Generic[T]):
+class PrefixIndex[T]:
     """An index from key prefixes to the subscribers that may want those keys."""
 
     def __init__(self) -> None:

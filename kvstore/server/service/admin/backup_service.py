@@ -136,7 +136,7 @@ class BackupService:
         finally:
             sending.cancel()
 
-    async def _chunks(self, group: GroupId) -> AsyncGenerator[pb.BackupChunk, None]:
+    async def _chunks(self, group: GroupId) -> AsyncGenerator[pb.BackupChunk]:
         """Confirms leadership, and then yields the current data of a partition as backup chunks.
 
         Raises Unavailable or ResourceExhausted.
@@ -161,7 +161,7 @@ class BackupService:
 
     async def _snapshot_chunks(
         self, group: GroupId, snapshot_id: int
-    ) -> AsyncGenerator[pb.BackupChunk, None]:
+    ) -> AsyncGenerator[pb.BackupChunk]:
         """Yields the chunks of a partition as of a cluster-wide snapshot.
 
         Raises Unavailable, ResourceExhausted or SnapshotExpired.
@@ -210,7 +210,7 @@ class BackupService:
 
     async def _read_chunks(
         self, source: Callable[[], PartitionView]
-    ) -> AsyncGenerator[pb.BackupChunk, None]:
+    ) -> AsyncGenerator[pb.BackupChunk]:
         """Yields a partition's data in chunks, from the point-in-time view that `source` returns.
 
         `source` is called again for each chunk, and raises if the view has been closed.

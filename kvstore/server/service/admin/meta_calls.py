@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import Message
 
@@ -43,10 +43,6 @@ _RELAYED_CODES: Final = (
 )
 """Errors of the leader that concern the caller, and are passed back unchanged."""
 
-Q = TypeVar("Q", bound=Message)
-R = TypeVar("R", bound=Message)
-T = TypeVar("T")
-
 
 class MetaCalls:
     """Runs admin requests on the leader of the meta group (the Raft group that stores the cluster
@@ -68,7 +64,7 @@ class MetaCalls:
         # One decision at a time: whether a second node can be removed depends on the first.
         self._lock = asyncio.Lock()
 
-    async def run_on_leader(
+    async def run_on_leader[Q: Message, R: Message](
         self, method: Method[Q, R], request: Q, decide: Callable[[ClusterMap, Q], Awaitable[R]]
     ) -> R:
         """Calls `decide` with the latest cluster map and `request` if this node leads the meta
@@ -117,7 +113,9 @@ class MetaCalls:
             " `kvstore status` names, and then repeat the change"
         )
 
-    async def _forward_to_leader(self, method: Method[Q, R], request: Any) -> R:
+    async def _forward_to_leader[Q: Message, R: Message](
+        self, method: Method[Q, R], request: Any
+    ) -> R:
         """Forwards `request` to the leader of the meta group, and returns its response. A request
         that was already forwarded fails with Unavailable."""
         host, cluster_map = self._this_node.host, self._this_node.host.meta.map
@@ -158,7 +156,7 @@ class MetaCalls:
         caller = caller_context.caller
         return self._opener_for_user(forwarding_login(caller.user or "", caller.token_id))
 
-    async def propose(self, command: MetaCommand, result: Callable[[ClusterMap], T | None]) -> T:
+    async def propose[T](self, command: MetaCommand, result: Callable[[ClusterMap], T | None]) -> T:
         """Proposes `command`, and waits until `result` finds its effect in the cluster map.
 
         Returns the first value of `result(map)` that is not None.

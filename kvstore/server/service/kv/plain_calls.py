@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvstore import AsyncClient
 from kvstore.client.base import ensure_connected
@@ -45,8 +45,6 @@ _PAGE_KEYS_MAX: Final = 10_000
 _PAGE_BYTES_MAX: Final = 1 << 20
 _PARTS_AT_ONCE: Final = 128
 _WITH_INDEX: Final = (pb.PutResponse, pb.DeleteResponse)
-
-T = TypeVar("T")
 
 
 class PlainCalls:
@@ -248,7 +246,7 @@ def _range_of(request: pb.ScanRequest | pb.CountRequest) -> dict[str, Any]:
     return {name: bound or None for name, bound in bounds.items()}
 
 
-async def _yield_if_many(parts: list[T]) -> list[T]:
+async def _yield_if_many[T](parts: list[T]) -> list[T]:
     """Returns `parts`, after yielding to the event loop if there are many."""
     if len(parts) > _PARTS_AT_ONCE:
         await asyncio.sleep(0)
@@ -260,7 +258,7 @@ async def _has_raised_limit(client: AsyncClient, timeout_s: float) -> bool:
     return dispatcher.cluster.limits.value_bytes_max > VALUE_BYTES_MAX_DEFAULT
 
 
-async def _read_each(
+async def _read_each[T](
     read: Callable[[list[bytes]], Awaitable[list[T]]], keys: list[bytes]
 ) -> list[T]:
     """Calls `read` for each key concurrently, so that the first error cancels the remaining reads.

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import ResourceExhausted
@@ -90,9 +90,6 @@ class SizedMessage(Protocol):
         ...
 
 
-R = TypeVar("R", bound=SizedMessage)
-
-
 class _SizeCertainty(Enum):
     """How well the size of a response is known."""
 
@@ -162,7 +159,7 @@ class ResponseQuota:
         self._new_reservation(context, caller).size = size
         return True
 
-    async def run_repeatable(
+    async def run_repeatable[R: SizedMessage](
         self,
         serve: Callable[[Any, float], Awaitable[R]],
         request: Any,
@@ -200,7 +197,7 @@ class ResponseQuota:
         await self._wait_and_reserve(reservation, size, context, _SizeCertainty.EXACT)
         return await serve(request, time_left_s(context))
 
-    async def run_once(
+    async def run_once[R: SizedMessage](
         self, serve: Callable[[Any, float], Awaitable[R]], request: Any, context: Context
     ) -> R:
         """Waits for response memory quota, then runs `serve` once and returns its response.

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Overlay(Generic[T]):
+class Overlay[T]:
     """Pending changes over a read-only mapping. `begin` sets a savepoint to roll back to."""
 
     def __init__(

@@ -40,5 +40,5 @@ def load_garbage(folder: str) -> tuple[list[PendingDeletes], int, bytes, Erasure
         ]
         erasure = Erasure(float(more[0]), bytes.fromhex(more[1])) if len(more) == 2 else None
         return deletes, int(shrunk), bytes.fromhex(swept), erasure
-    except (OSError, ValueError, TypeError, OverflowError):
+    except OSError, ValueError, TypeError, OverflowError:
         return [], 0, KEYS_END, None

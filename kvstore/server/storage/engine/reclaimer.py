@@ -212,7 +212,7 @@ class Reclaimer:
             return min(PAUSE_S_MAX, max(CHECK_INTERVAL_S, worked_s * _PAUSE_RATIO))
         try:
             self._engine.compact(deletes.start, deletes.end)
-        except (KVStoreError, OSError):
+        except KVStoreError, OSError:
             with self._lock:
                 self._running = None
                 if erased:  # other steps may free the space that this one lacks

@@ -23,7 +23,7 @@ from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 from struct import Struct
-from typing import Final, TypeVar
+from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import CodecError
@@ -72,8 +72,6 @@ _SHARES: Final = 2
 """A partition has room for this many transactions of the maximum size."""
 _MIN_START_KEY: Final = b"floor"
 _INTENT: Final = Struct("<QQ")
-
-T = TypeVar("T")
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -446,7 +444,7 @@ class Intents(StagedTable[Intent]):
         _drop(self._fenced, [lock for lock, _token in claims.fences], name)
 
 
-def _drop(owners: dict[bytes, dict[bytes, T]], keys: Iterable[bytes], name: bytes) -> None:
+def _drop[T](owners: dict[bytes, dict[bytes, T]], keys: Iterable[bytes], name: bytes) -> None:
     for key in keys:
         of_key = owners.get(key)
         if of_key is not None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import CodecError
@@ -14,10 +14,8 @@ from kvstore.server.storage.engine.keys import Keyspace, keyspace_end, keyspace_
 _PAGE_KEYS = 4096
 _PAGE_BYTES = 4 << 20
 
-T = TypeVar("T")
 
-
-class RowCodec(Protocol[T]):
+class RowCodec[T](Protocol):
     """The storage format of a table's values."""
 
     def encode(self, value: T) -> bytes:
@@ -27,7 +25,7 @@ class RowCodec(Protocol[T]):
         """Decodes a stored value; raises CodecError if `data` is invalid."""
 
 
-class StagedTable(Generic[T]):
+class StagedTable[T]:
     """An in-memory table whose changes are provisional until the next engine write.
 
     Call `commit` if the write succeeds, and `rollback` if it fails.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
-from typing import TypeVar
 
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.membership import PeerContacts
@@ -22,7 +21,6 @@ from kvstore.server.replica.log.log_pipeline import LogPipeline
 from kvstore.server.replica.log.log_records import RecordKind, encode_hard_state
 from kvstore.server.storage.state.sessions import SessionTable
 
-T = TypeVar("T")
 GROUP = GroupId(1)
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
 ALL_VOTERS = Configuration(frozenset({ONE, TWO, THREE}))
@@ -144,7 +142,7 @@ class FakeCommitLog:
 
 
 class NoWorker:
-    def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
+    def submit[T](self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         raise AssertionError("nothing is written here")
 
     def close(self) -> None:

@@ -83,7 +83,7 @@ def _unpack_limit(packed: Any, limit: Any, offset: Any = 0) -> tuple[Any, ...]:
             end = start + unpacker.tell()
     except msgpack.OutOfData:
         raise ScriptError("Missing bytes in input.") from None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise ScriptError("Bad data format in input.") from None
     return (-1 if end == len(data) else end, *values)
 

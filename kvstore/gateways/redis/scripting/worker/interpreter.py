@@ -130,7 +130,7 @@ class Interpreter:
             os._exit(OUT_OF_MEMORY_STATUS)
         except RecursionError:
             return None, b"excessive nesting in '%b'" % name
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             return None, b"bad arguments to '%b'" % name
         finally:
             self._lua.set_max_memory(limits.LUA_BYTES_MAX)
