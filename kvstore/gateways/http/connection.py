@@ -8,8 +8,6 @@ decodes paths as text.
 from __future__ import annotations
 
 import asyncio
-import socket
-from contextlib import suppress
 from http import HTTPStatus
 from typing import Final
 
@@ -23,6 +21,7 @@ from kvstore.gateways.http import limits
 from kvstore.gateways.http.app import OVER_LIMIT
 from kvstore.gateways.http.responses import Refusal, problem_response
 from kvstore.gateways.http.watch import WATCH_PATH
+from kvstore.tcp_options import limit_socket_queue
 
 _SLICE_BYTES: Final = 8 << 10
 """The parser gets this much at a time, because it has no limit of its own on headers."""
@@ -61,9 +60,7 @@ class Connection(HttpToolsProtocol):
         if len(self.connections) > self._connections_max:
             self.app_state[OVER_LIMIT] = True
         transport.set_write_buffer_limits(limits.SMALL_BYTES)
-        with suppress(AttributeError, OSError):  # the system lacks this option
-            option = socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, limits.PIECE_BYTES
-            transport.get_extra_info("socket").setsockopt(*option)
+        limit_socket_queue(transport, limits.PIECE_BYTES)
 
     def data_received(self, data: bytes | memoryview) -> None:
         """Parses `data`, and refuses a malformed or oversized request."""

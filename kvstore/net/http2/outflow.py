@@ -12,16 +12,14 @@ responses of one turn of the event loop together.
 from __future__ import annotations
 
 import asyncio
-import socket
-import sys
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import Final
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType, ProtocolViolation
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream, prefix_of
 from kvstore.net.http2.traffic import TRAFFIC
+from kvstore.tcp_options import limit_socket_queue, resend_without_backoff
 
 _HEADER: Final = frames.HEADER
 _DATA: Final = int(FrameType.DATA)
@@ -35,13 +33,6 @@ _SLICE_BYTES_FIRST: Final = 32 << 10
 _SLICE_BYTES_MAX: Final = 1 << 20
 _SLICE_S: Final = 0.05
 """Slices grow or shrink until the link carries one in about this time."""
-_NOTSENT_LOWAT: Final[int] = (
-    25 if sys.platform == "linux" else getattr(socket, "TCP_NOTSENT_LOWAT", 0)
-)
-"""A Python that was built with old C headers, such as conda's, does not name this option."""
-_THIN_LINEAR_TIMEOUTS: Final[int] = 16 if sys.platform == "linux" else 0
-"""With few packets in flight, as with heartbeats, TCP then resends a lost one six times before it
-backs off. Not every build of Python names this option."""
 
 
 class FlowControlledWriter:
@@ -76,7 +67,7 @@ class FlowControlledWriter:
         """Starts writing to `transport`, and limits its buffer and the queue of its socket."""
         self.transport = transport
         transport.set_write_buffer_limits(high=_SLICE_BYTES_MIN, low=0)
-        _set_tcp_option(transport, _THIN_LINEAR_TIMEOUTS, 1)
+        resend_without_backoff(transport)
         self._resize_slices(_SLICE_BYTES_FIRST)
 
     def pause(self) -> None:
@@ -274,19 +265,6 @@ class FlowControlledWriter:
     def _notify_writable(self) -> None:
         if not self._blocked:
             self.on_writable()
-
-
-def limit_socket_queue(transport: asyncio.BaseTransport, size: int) -> None:
-    """Limits the unsent bytes in the socket of `transport` to about `size`, if the system can."""
-    _set_tcp_option(transport, _NOTSENT_LOWAT, size)
-
-
-def _set_tcp_option(transport: asyncio.BaseTransport, option: int, value: int) -> None:
-    """Sets an option of the socket, unless `option` is 0 because the system lacks it."""
-    with suppress(OSError):
-        tcp_socket = transport.get_extra_info("socket")
-        if tcp_socket is not None and option:
-            tcp_socket.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 def _check_window(size: int) -> None:

@@ -6,6 +6,7 @@ had not reached the device is lost. The device itself neither loses nor reorders
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
 import os
@@ -31,6 +32,7 @@ _TIMEOUT_S: Final = 20.0
 _POLL_S: Final = 0.001
 _ATTEMPTS: Final = 20
 _RETRY_S: Final = 0.1
+_MFD_CLOEXEC: Final = 1
 
 # From linux/loop.h.
 _LOOP_GET_STATUS64: Final = 0x4C05
@@ -166,7 +168,11 @@ def _opened(descriptor: int) -> Iterator[int]:
 
 @contextmanager
 def _new_image() -> Iterator[int]:
-    with _opened(os.memfd_create("kvstore-chaos-disk")) as image:
+    # A Python that was built for an old C library, such as conda's, lacks os.memfd_create.
+    libc = ctypes.CDLL(None, use_errno=True)
+    if (descriptor := libc.memfd_create(b"kvstore-chaos-disk", _MFD_CLOEXEC)) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    with _opened(descriptor) as image:
         os.ftruncate(image, _IMAGE_BYTES)
         yield image
 

@@ -13,7 +13,6 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1.relay_pb2 import TunnelResponse
 from kvstore.net.http2.connecting import CONNECT_ERRORS, resolve_host
-from kvstore.net.http2.outflow import limit_socket_queue
 from kvstore.net.http2.tunnel import PIECE_BYTES_MAX
 from kvstore.net.status import Code
 from kvstore.server.service.auth import audit
@@ -26,6 +25,7 @@ from kvstore.server.service.rpc.handlers import (
     service_methods,
 )
 from kvstore.server.service.rpc.listener import files_max
+from kvstore.tcp_options import limit_socket_queue
 
 TUNNELS_MAX: Final = 512
 _FILES_PER_TUNNEL: Final = 16
