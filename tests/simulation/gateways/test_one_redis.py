@@ -102,6 +102,9 @@ def test_a_renewed_lease_is_no_rollback_for_a_position_that_has_it_as_a_witness(
         stage.wait(12)
         gateway.ask(f"SET {key} 1")
         assert tool.run(next_increment(current)) == [f"redis/0/{key}".encode()]
+    tool.run(former.start(current.position))  # a downgrade
+    gateway.ask("SET c 1")
+    assert b"redis/0/c" in tool.run(next_increment(former))
 
 
 @pytest.mark.parametrize("others", [0, 1, 40])

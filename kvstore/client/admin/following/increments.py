@@ -178,7 +178,9 @@ class Increments:
             self.position = Position(cluster.cluster_id, cluster.recovery_index, {})
             await self.restart()
         else:
-            self.position = since
+            # Nobody notes the changes of an ignored key, so each would look like a rollback.
+            witnesses = tuple(each for each in since.witnesses if not self._ignores(each.key))
+            self.position = replace(since, witnesses=witnesses)
             await self._require_same_history()
             await self._changed.start(since.revisions)
 
@@ -240,9 +242,7 @@ class Increments:
             await self._catch_up(mark.revisions)
             found = await all_or_first_error(mark.read(e.key) for e in self.position.witnesses)
             for witness, entry in zip(self.position.witnesses, found, strict=True):
-                # Nobody notes the changes of an ignored key, so it may always have changed.
-                may_have_changed = witness.key in self._changed or self._ignores(witness.key)
-                witness.require_intact(entry.record, may_have_changed=may_have_changed)
+                witness.require_intact(entry.record, may_have_changed=witness.key in self._changed)
             yield mark
         finally:
             await views.close()
