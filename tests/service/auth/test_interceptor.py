@@ -203,6 +203,15 @@ async def test_calls_that_manage_the_cluster_are_for_admins_and_nodes(door: Auth
     await door(JOIN, Call(Caller("a", node="n9")))  # not in the map yet: it is joining
 
 
+async def test_a_peers_connection_keeps_no_former_state_of_the_users(door: AuthHarness) -> None:
+    call = Call(Caller("a", node="n1"))
+    for user in ("ada", "bob", "eve"):
+        door.meta.give(user, "app")
+        call.headers = dict(forwarding_login(user).headers)
+        await door(GET, call)
+    assert [each.access for each in call.caller_cache.values()] == [door.meta.access]
+
+
 async def test_a_forwarded_call_has_only_the_rights_of_its_user(door: AuthHarness) -> None:
     node = Caller("a", node="n1")
     caller_context = await door(GET, Call(node, forwarding_login("alice").headers))

@@ -231,6 +231,11 @@ class AuthInterceptor:
                 self._record_certificate(context.caller)
             is_new = caller_context is None or bool(caller_context.auth_error)
             caller_context = self._authenticate(context, access, cluster_map, *shown)
+            # A peer's connection outlives the tokens that it forwards, and each outdated caller
+            # holds a former state of all users.
+            for key, each in list(callers.items()):
+                if each.is_forwarded and each.access is not access:
+                    del callers[key]
             if len(callers) >= _CALLERS_MAX:
                 callers.clear()
             if not caller_context.has_unknown_token:
