@@ -207,8 +207,7 @@ def batch_of(sections: Sequence[tuple[int, bytes]]) -> bytes:
     return request.SerializeToString()
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
+def started_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
     with watched_loop(tmp_path_factory.mktemp("limits"), election_ms=3000) as watched:
         cluster = watched.cluster
         watched.run(
@@ -224,6 +223,11 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
             grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), options) as of_node,
         ):
             yield Nodes(watched, plain, of_node)
+
+
+nodes = pytest.fixture(started_nodes, scope="module", name="nodes")
+spare_nodes = pytest.fixture(started_nodes, scope="module", name="spare_nodes")
+"""For random requests, which may change the cluster, for example by moving its replicas."""
 
 
 # --- every method
@@ -303,12 +307,12 @@ def extreme_requests(draw: st.DrawFn) -> tuple[str, bytes]:
 @given(extreme_requests(), st.sampled_from(("root", "nobody")))
 @settings(max_examples=100, deadline=None)
 def test_no_mix_of_extreme_values_stalls_a_node_or_causes_an_internal_error(
-    nodes: Nodes, asked: tuple[str, bytes], user: str
+    spare_nodes: Nodes, asked: tuple[str, bytes], user: str
 ) -> None:
-    outcome = nodes.call(*asked, user, wait_s=2)
+    outcome = spare_nodes.call(*asked, user, wait_s=2)
     assert outcome.code not in BUGS, outcome.details
     if outcome.code is not grpc.StatusCode.OK and outcome.stall_s > STALL_S_MAX:
-        nodes.quick_call(*asked, user, wait_s=2)
+        spare_nodes.quick_call(*asked, user, wait_s=2)
 
 
 def test_refused_requests_leak_no_memory(nodes: Nodes) -> None:
