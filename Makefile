@@ -210,11 +210,13 @@ test-wheel-built: $(COMPILED_READY)
 	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py tests/process/test_ipv6.py \
 		-m 'not nightly and not chaos' --numprocesses 2 --dist worksteal
 
+# Earlier releases run on the oldest Python that they supported, if this machine has it.
 build/released-%/.ready: $(VENV)/pyvenv.cfg
 	@git cat-file -e $* || { echo "commit $* is missing: git fetch --unshallow" >&2; exit 2; }
 	rm -rf $(@D) && mkdir -p $(@D)/source
 	git archive $* | tar -x -C $(@D)/source
-	$(BIN)/python -m venv $(@D)/venv
+	for python in python3.11 /usr/bin/python3.11 $(BIN)/python; do \
+		$$python -m venv --clear $(@D)/venv 2>/dev/null && break; done
 	$(@D)/venv/bin/python -m pip install --quiet $(@D)/source
 	@touch $@
 

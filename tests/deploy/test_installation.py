@@ -1,10 +1,13 @@
 """The README works outside the checkout, with the wheel and with an installation from git.
 
-Both download kvstore's dependencies, so they run only with `make test-installation`.
+A client also works on Python 3.15. These tests download kvstore's dependencies, so they run only
+with `make test-installation`.
 """
 
 from __future__ import annotations
 
+import json
+import shutil
 import subprocess
 import sys
 import venv
@@ -13,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore import LocalCluster
 from tests.cli.test_readme import ROOT, environment, follow_readme, run
 
 __all__ = ["environment"]  # a fixture
@@ -54,3 +58,19 @@ def test_an_installation_runs_the_readme(
     where = "python -c 'import kvstore.cluster; print(kvstore.cluster.__file__)'"
     assert run(where, environment, home).startswith(str(installed))
     follow_readme(environment, home)
+
+
+@pytest.mark.skipif(not shutil.which("python3.15"), reason="needs python3.15")
+def test_programs_on_the_next_python_get_the_same_results(tmp_path: Path) -> None:
+    def results(python: str | Path) -> dict[str, object]:
+        with LocalCluster() as cluster:
+            command = python, "-m", "programs", cluster.endpoints
+            return json.loads(subprocess.check_output(command, cwd=ROOT / "tests/compat"))
+
+    python = tmp_path / "venv/bin/python"
+    subprocess.run(["python3.15", "-m", "venv", "venv"], cwd=tmp_path, check=True)
+    subprocess.run([python, "-m", "pip", "install", "--quiet", ROOT], check=True)
+    assert results(python) == results(sys.executable)
+    serve = python, "-m", "kvstore", "local", "up", "--base-port", "0", "--data-dir", "data"
+    refused = subprocess.run(serve, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (refused.returncode, "Python 3.14" in refused.stderr) == (2, True), refused.stderr

@@ -126,7 +126,7 @@ def test_greenlets_can_use_tls(
 def test_the_application_works_in_a_notebook_with_nest_asyncio() -> None:
     cells = [
         "from application import *; exercise()",
-        "import nest_asyncio; nest_asyncio.apply()",
+        "import nest_asyncio2; nest_asyncio2.apply()",
         "exercise()",
         "with Client.from_env(timeout_s=20) as late: late.put_many({'hosts/a': '1'})",
         "async with AsyncClient.from_env(timeout_s=20) as other: await exercise_async(other)",

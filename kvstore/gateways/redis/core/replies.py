@@ -75,8 +75,15 @@ class VerbatimString(bytes):
 
 
 type Reply = (
-    "bytes | str | int | float | NullArray | RedisError | Sequence[Reply] | Mapping[Any, Reply]"
-    " | None"
+    bytes
+    | str
+    | int
+    | float
+    | NullArray
+    | RedisError
+    | Sequence[Reply]
+    | Mapping[Any, Reply]
+    | None
 )
 
 REPLY_BYTES_MAX: Final = 256 << 20
