@@ -125,6 +125,19 @@ def test_the_lease_of_a_cancelled_commit_is_removed(stage, monkeypatch):
     stage.until(lambda: not statuses(stage))
 
 
+def test_the_conflict_of_a_cancelled_commit_is_no_unhandled_error(stage):
+    stuck = stage.program()
+    commit = stuck.start_until(
+        once(stuck.kv, put_all(SPREAD, "new"), timeout_s=50), from_step(COMMIT)
+    )
+    stage.wait(5)  # the nodes abort the transaction
+    commit.cancel()
+    stage.wait(0.1)
+    stuck.release()
+    stage.wait(2)  # the simulator fails at an unhandled error
+    assert not intents(stage)
+
+
 def test_a_client_stops_renewing_when_its_commit_has_stalled(stage):
     stuck = stage.program()
     stuck.start_until(once(stuck.kv, put_all(SPREAD, "new"), timeout_s=50), from_step(COMMIT))
