@@ -24,7 +24,7 @@ print(*sum(extras, project["dependencies"]), sep="\n")' >/requirements.txt \
     && pip --python /opt/kvstore/bin/python install --no-cache-dir --requirement /requirements.txt
 
 COPY hatch.toml README.md LICENSE ./
-COPY tools/build_wheel.sh tools/
+COPY tools/build_wheel.sh tools/patch_mypyc.py tools/
 COPY cluster cluster
 COPY kvstore kvstore
 RUN case "$KVSTORE_FORM" in \

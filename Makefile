@@ -180,7 +180,7 @@ wheel: $(VENV)/pyvenv.cfg ## Build the release wheel, compiled by mypyc (5 minut
 
 # An environment with the compiled wheel, and the packages of .venv. Commands run in its directory, because at the top of the
 # checkout kvstore/ would shadow the installed package.
-$(COMPILED_READY): pyproject.toml hatch.toml $(SOURCES) $(VENV)/pyvenv.cfg | $(READY_DEV)
+$(COMPILED_READY): pyproject.toml hatch.toml tools/patch_mypyc.py $(SOURCES) $(VENV)/pyvenv.cfg | $(READY_DEV)
 	rm -rf $(COMPILED)
 	tools/build_wheel.sh $(COMPILED)/dist $(BIN)/python
 	$(BIN)/python tools/layer_environment.py $(COMPILED)/venv $(COMPILED)/dist/*.whl
