@@ -13,11 +13,13 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client
+from kvstore.local.processes import ProcessState
 from kvstore.proof.chaos import commands
 from kvstore.proof.chaos.hosts.filters import CUT, black_hole, loss
 from kvstore.proof.chaos.hosts.host import Host
 from kvstore.proof.chaos.mesh import CLIENTS, both_ways
 from tests.network.hosts import Hosts, entered, skip_without_hosts
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
 
@@ -170,5 +172,6 @@ def test_a_cluster_keeps_its_data_when_a_host_vanishes_and_returns(hosts: Hosts)
         client.put("key", "value")
         hosts.vanish("n1")
         assert client.get("key") == b"value"
+        block_until(lambda: cluster.process_state("n1") is ProcessState.DOWN)
         hosts.bring_back("n1")
         assert cluster.start("n1")
