@@ -16,6 +16,7 @@ from random import Random
 import pytest
 
 from kvstore import AsyncClient, KVStoreError
+from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes
 from kvstore.datatools.archive.names import format_time
 from kvstore.gateways.redis.collections.sweeper import sweep
 from kvstore.proof.workloads.mixed.workload import MixedWorkload
@@ -76,6 +77,8 @@ class Load:
                 await asyncio.sleep(0.02)
 
         await asyncio.gather(*map(repeat, jobs, map(Random, count())))
+        for each in await read_only_prefixes(kv):  # of actors that the workload has cancelled
+            await lift_read_only(kv, each.prefix)
         await kv.delete_range(prefix="mixed/")  # so that the watch shows the last TTLs
         await kv.put_many({b"end/%d" % number: "" for number in range(64)})
 
