@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
@@ -24,7 +23,7 @@ def wrapped(text: str) -> list[str]:
     A command stays on one line, so that it can be copied. Only one without options is wrapped if it
     is too long: the first part of another could run alone, and select more keys or another cluster.
     """
-    width = max(shutil.get_terminal_size().columns, 20)
+    width = max(_terminal_columns(), 20)
 
     def keep_whole(command: re.Match[str]) -> str:
         stays = " --" in command[0] or len(_INDENT + command[0]) < width
@@ -59,10 +58,16 @@ def write_wide_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -
     several tables, each of which repeats the first column. None is printed as a dash."""
     cells = [columns, *(["-" if each is None else str(each) for each in row] for row in rows)]
     widths = [max(map(len, column)) + _COLUMN_GAP for column in zip(*cells, strict=True)]
-    room = shutil.get_terminal_size().columns - 1 if sys.stdout.isatty() else sum(widths)
+    room = _terminal_columns() - 1 if sys.stdout.isatty() else sum(widths)
     for chosen in _groups_of_columns(widths, room):
         head, *body = ([row[column] for column in chosen] for row in cells)
         write_table(head, body)
+
+
+def _terminal_columns() -> int:
+    import shutil  # noqa: PLC0415 - it loads four compression libraries
+
+    return shutil.get_terminal_size().columns
 
 
 def _groups_of_columns(widths: Sequence[int], room: int) -> Iterator[list[int]]:

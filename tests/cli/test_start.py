@@ -40,7 +40,8 @@ def test_everyday_commands_load_no_slow_package(cluster, tmp_path):
     on_keys = ["put start 1", "get start", "scan --prefix start"]
     on_files = [f"export {tmp_path}/a.jsonl --prefix start", f"backup {tmp_path}/a.backup"]
     for line in (*on_keys, *on_files):
-        assert not modules_of(cluster, *line.split()) & SLOW, line
+        unwanted = {*SLOW, "shutil"} if line in on_keys else SLOW
+        assert not modules_of(cluster, *line.split()) & unwanted, line
 
 
 @pytest.mark.process
