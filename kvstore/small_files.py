@@ -1,4 +1,4 @@
-"""Reads the small files that users name: settings, tokens and certificates."""
+"""Finds and reads the small files that users name: settings, tokens and certificates."""
 
 from __future__ import annotations
 
@@ -6,6 +6,17 @@ import errno
 import os
 
 _MIB_MAX = 4
+
+
+def file_mode(path: str | os.PathLike[str]) -> int:
+    """Returns the `st_mode` of `path`, or 0 if nothing is there. Raises OSError if that is unknown.
+
+    `Path.exists`, `is_file` and `is_dir` take a denied permission or an I/O error for absence.
+    """
+    try:
+        return os.stat(path).st_mode
+    except FileNotFoundError, NotADirectoryError:
+        return 0
 
 
 def read_small_file(path: str | os.PathLike[str]) -> bytes:

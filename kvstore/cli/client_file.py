@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Collection
 from pathlib import Path
+from stat import S_ISREG
 from typing import Final
 
 from kvstore.errors import ConfigurationError
+from kvstore.small_files import file_mode
 from kvstore.system.machine import expand_home
 
 CONFIG_FILE_VARIABLE: Final = "KVSTORE_CLIENT_CONFIG"
@@ -30,7 +32,8 @@ def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
     """
     explicit_path = os.environ.get(CONFIG_FILE_VARIABLE)
     path = expand_home(Path(explicit_path)) if explicit_path else default_config_path()
-    if not explicit_path and not path.is_file():
+    # If even the folder is hidden, the home is another user's, as after `su`.
+    if not explicit_path and not (path.parent.is_dir() and S_ISREG(file_mode(path))):
         return path, {}
     from kvstore.server.node.settings.settings_file import read_settings  # noqa: PLC0415 - few have the file
 

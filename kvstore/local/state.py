@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from stat import S_ISREG
 from typing import Any, Final
 
 from kvstore.durable import atomic_write
@@ -28,6 +29,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.local.compose import OTHER_COMMANDS
 from kvstore.local.processes import ProcessIdentity, ProcessState, state_of
 from kvstore.parsing.values import split_list
+from kvstore.small_files import file_mode
 from kvstore.system.machine import home_folder
 
 _FORMAT: Final = 1
@@ -117,8 +119,8 @@ def archive_of(folder: Path) -> Path:
 
 
 def has_cluster(folder: Path) -> bool:
-    """Returns whether `folder` contains a local cluster."""
-    return (folder / STATE_FILE).is_file()
+    """Returns whether `folder` contains a local cluster. Raises OSError if that is unknown."""
+    return S_ISREG(file_mode(folder / STATE_FILE))
 
 
 def leads_to(folder: Path, endpoints: str) -> bool:

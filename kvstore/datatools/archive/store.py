@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from itertools import groupby
 from pathlib import Path
+from stat import S_ISDIR, S_ISREG
 from typing import BinaryIO, Final, NamedTuple, Self
 
 from kvstore.backup.file_io import errors_with_path, try_lock
@@ -23,6 +24,7 @@ from kvstore.durable import (
     sync_directory,
 )
 from kvstore.errors import CannotStartYet, ConfigurationError, PermissionDenied
+from kvstore.small_files import file_mode
 
 _DRAFTS: Final = "partial"
 _LOCK: Final = "lock"
@@ -178,7 +180,7 @@ class DirectoryStore(Store):
 
     def has(self, name: str) -> bool:
         """Returns whether the file `name` exists."""
-        return (self._path / name).is_file()
+        return S_ISREG(file_mode(self._path / name))
 
     def pages(self, folder: str, after: str = "", sized_after: str = "") -> Iterator[Page]:
         """Walks `folder`, and holds the names of only one directory of each level in memory."""
@@ -187,7 +189,7 @@ class DirectoryStore(Store):
         except FileNotFoundError:
             return
         # An archive's folders have no dot. Asking for the type of every entry is much slower.
-        folders = {name for name in found if "." not in name and (path / name).is_dir()}
+        folders = {name for name in found if "." not in name and S_ISDIR(file_mode(path / name))}
         for is_folder, run in groupby(found, folders.__contains__) if folders else [(False, found)]:
             names = [f"{folder}/{name}" for name in run]
             if is_folder:
