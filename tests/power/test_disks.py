@@ -39,6 +39,10 @@ def test_no_disk_is_cut_if_one_is_another_image(
             write_durably(tmp_path / name / "file", b"the disk still works")
 
 
+def test_no_child_process_keeps_an_image_in_memory(disk: ImageDisk) -> None:
+    assert not os.get_inheritable(disk._image)
+
+
 def test_an_image_can_be_filled(disk: ImageDisk) -> None:
     SmallDisks().fill(disk.folder)
     with pytest.raises(OSError, match="No space"):

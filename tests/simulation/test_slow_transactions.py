@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from contextlib import suppress
 from random import Random
 
@@ -127,14 +128,19 @@ def test_the_lease_of_a_cancelled_commit_is_removed(stage, monkeypatch):
 
 def test_the_conflict_of_a_cancelled_commit_is_no_unhandled_error(stage):
     stuck = stage.program()
-    commit = stuck.start_until(
-        once(stuck.kv, put_all(SPREAD, "new"), timeout_s=50), from_step(COMMIT)
-    )
+
+    async def commit_unless_cancelled():
+        with suppress(asyncio.CancelledError):  # its traceback would keep the commit's futures
+            await once(stuck.kv, put_all(SPREAD, "new"), timeout_s=50)
+
+    commit = stuck.start_until(commit_unless_cancelled(), from_step(COMMIT))
     stage.wait(5)  # the nodes abort the transaction
     commit.cancel()
     stage.wait(0.1)
     stuck.release()
-    stage.wait(2)  # the simulator fails at an unhandled error
+    stage.wait(2)
+    gc.collect()  # a future reports its unread error only when it is freed
+    stage.wait(0.1)  # the simulator fails at an unhandled error
     assert not intents(stage)
 
 

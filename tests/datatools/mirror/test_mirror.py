@@ -427,7 +427,10 @@ def test_restarts_and_outages_of_single_nodes_are_no_rollback() -> None:
 
 
 @pytest.mark.usefixtures("without_watermarks")
-def test_a_lost_write_reveals_a_rollback_although_no_later_write_does(sites: Sites) -> None:
+@pytest.mark.parametrize("is_running", [True, False])
+def test_a_lost_write_reveals_a_rollback_although_no_later_write_does(
+    sites: Sites, is_running: bool
+) -> None:
     (node,) = sites.a.machines.values()
     sites.run(sites.kv.a.put_many(hot := numbered(20, prefix=b"hot")))
     mirror = sites.mirror()
@@ -443,7 +446,10 @@ def test_a_lost_write_reveals_a_rollback_although_no_later_write_does(sites: Sit
     writer = sites.process()
     for _ in range(3):
         sites.result(writer.start(writer.a.put_many(hot)))
-    mirror.loop.resume()
+    if is_running:
+        mirror.loop.resume()
+    else:
+        mirror = sites.mirror()
     with pytest.raises(InvalidArgument, match=r"has lost revision \d+ of key b'order'"):
         mirror.catch_up()
     assert sites.contents(sites.kv.b) == hot | {b"order": b"lost"}

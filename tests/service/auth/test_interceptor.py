@@ -378,6 +378,24 @@ async def test_a_login_is_logged_on_a_connection_that_was_refused_before_its_use
     assert [each["user"] for each in logs if each["event"] == "login"] == ["carol"]
 
 
+async def test_a_change_of_users_logs_no_second_login_on_a_shared_connection(
+    door: AuthHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call, tokens = Call(Caller("proxy")), {name: new_token() for name in ("ada", "bob")}
+    users = [
+        User(name, ("app",), (cast("TokenHash", hash_token(token)),))
+        for name, token in tokens.items()
+    ]
+    with capture_logs() as logs:
+        monkeypatch.setattr(audit, "_log", audit.new_logger())
+        for epoch in (10, 11):
+            door.meta.access = Access(epoch, ROLES, users)
+            for token in tokens.values():
+                call.headers = dict(with_token(token).headers)
+                await door(GET, call)
+    assert [each["user"] for each in logs if each["event"] == "login"] == ["ada", "bob"]
+
+
 async def test_a_removed_user_who_does_not_wait_for_the_refusal_is_logged(
     door: AuthHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
