@@ -121,14 +121,16 @@ def test_a_pop_in_doubt_outlasts_its_timeout_but_ends_with_its_clients(
 
 
 @pytest.mark.parametrize("write", [0, 1, 2])
+@pytest.mark.parametrize("gets", [0, 1], ids=["alone", "pipelined"])
 @pytest.mark.parametrize("command", ["INCR count", "SET count 1", "MSET count 1 {b} 1"])
 def test_a_write_takes_effect_once_whenever_the_outage_begins(
-    site: Site, command: str, write: int
+    site: Site, command: str, gets: int, write: int
 ) -> None:
     with site.outage(from_write=write):
-        peer = site.send(command, "GET count")
+        peer = site.send(command, *["GET count"] * gets)
         replies = site.replies(peer, 30)
-    assert replies + site.replies(peer, 10) in ([1, b"1"], ["OK", b"1"])
+    reply = 1 if command.startswith("INCR") else "OK"
+    assert replies + site.replies(peer, 10) == [reply, *[b"1"] * gets]
     assert site.program.run(site.program.kv.get_record("redis/0/count")).version == 1
 
 
