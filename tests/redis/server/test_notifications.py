@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from kvstore import HistoryGone, PermissionDenied
+from kvstore import HistoryGone, PermissionDenied, ReadOnly
 from kvstore.client.rights import OwnRights
 from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.gateways.redis.core.layout import KeyLayout
@@ -185,6 +185,17 @@ async def test_new_keys_and_misses_have_events(gateway: RedisGateway, peer: Peer
         *(b"0 keymiss a", b"0 new a", b"0 rpush a", b"0 keymiss b", b"1 new a", b"0 new s"),
         *(b"0 new sorted", b"0 sortstore sorted"),
     ]
+
+
+@pytest.mark.parametrize("has_login", [False, True])
+async def test_a_miss_is_served_without_its_event_while_all_keys_are_read_only(
+    peer: Peer, kv: MemoryClient, has_login: bool
+) -> None:
+    await peer(CONFIGURE, "Em$")
+    kv.failures = [ReadOnly("a standby")] * 10_000
+    await asyncio.sleep(60)  # the gateway checks again whether it may publish
+    async with logged_in(RestrictedClient(kv, (b"redis/",), (b"redis/",))) as user:
+        assert await (user if has_login else peer)("GET a") is None
 
 
 async def test_the_events_of_many_keys_take_few_writes(
