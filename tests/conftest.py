@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import json
 import os
+import random
 import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -149,14 +152,20 @@ def without_collections() -> Iterator[None]:
 
 @pytest.fixture(scope="session", autouse=True)
 def ports_of_this_worker() -> Iterator[None]:
-    """Gives each worker its own share of the ports. Otherwise one could pick a port that another
-    has just assigned to a node that is not listening yet."""
+    """Gives each worker its own share of the ports, and hands them out in turn.
+
+    Otherwise a test could get a port that is assigned but looks free: its node is not listening
+    yet, is down, or listens on another address, such as ::1.
+    """
     number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     free = [port for port in plan._outside_ephemeral() if port not in released.PORTS]
-    share = free[number::workers]
+    share, turns = free[number::workers], itertools.count()
+    random.shuffle(share)  # a local cluster would continue a run of ports, into other shares
+    in_turn = SimpleNamespace(choice=lambda ports: ports[next(turns) % len(ports)])
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(plan, "_outside_ephemeral", lambda: share)
+        patch.setattr(plan, "random", in_turn)
         yield
 
 

@@ -9,7 +9,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, TextIO
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, build_opener
 
@@ -56,8 +56,16 @@ def started(*flags: str) -> Iterator[subprocess.Popen[str]]:
 @contextmanager
 def gateway(*flags: str) -> Iterator[tuple[subprocess.Popen[str], int]]:
     with started(*flags) as process:
-        events = map(json.loads, process.stderr)
-        yield process, next(e["port"] for e in events if e["event"] == "the gateway serves")
+        yield process, _port_in(process.stderr)
+
+
+def _port_in(log: TextIO) -> int:
+    """Reads a gateway's log until the gateway serves. Fails with the message of a failed start."""
+    for line in log:
+        assert line.startswith("{"), f"the gateway has printed: {line}"
+        if (event := json.loads(line))["event"] == "the gateway serves":
+            return event["port"]
+    raise AssertionError("the gateway has exited without a message")
 
 
 def readiness(port: int, host: str = HOST, path: str = "readyz") -> str:
