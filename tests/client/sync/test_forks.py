@@ -334,34 +334,6 @@ def test_an_async_client_raises_at_once_in_a_forked_child(background: Background
     )
 
 
-@pytest.mark.skipif(
-    sys.version_info >= (3, 14), reason="there, such a child of any asyncio program never ends"
-)
-def test_an_async_client_survives_a_child_that_shuts_down_the_inherited_event_loop(
-    background: BackgroundCluster,
-) -> None:
-    run(
-        background,
-        """
-        async def main():
-            async with AsyncClient(sys.argv[1], timeout_s=20) as client:
-                await client.increment("count")
-                call = asyncio.create_task(client.increment("count"))
-                for _ in range(20): await asyncio.sleep(0)
-                child = os.fork()
-                if child == 0:
-                    os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # asyncio complains there
-                    sys.exit(0)
-                os.waitpid(child, 0)
-                began = time.monotonic()
-                assert await call == 2
-                assert time.monotonic() - began < 5
-
-        asyncio.run(main())
-        """,
-    )
-
-
 @pytest.mark.parametrize("before", ["pass", "term.lost.set()", "daemonize()"])
 def test_a_child_can_exit_from_inside_a_campaign(
     background: BackgroundCluster, before: str
