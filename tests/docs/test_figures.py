@@ -89,6 +89,12 @@ def test_the_performance_page_repeats_the_headline_results():
     assert not re.search(r"[Rr]elease \d", page)
 
 
+def test_the_performance_page_repeats_the_ratios_of_the_features_in_breadth():
+    blocks = (ROOT / "benchmarks/results/wide.md").read_text().split("\n\n")
+    (ratios,) = (each for each in blocks if each.startswith("| times as long as the peer |"))
+    assert ratios in (ROOT / "docs/operate/performance.md").read_text()
+
+
 @pytest.mark.parametrize(
     ("result", "name"),
     [(HEADLINE, "etcd-headline"), (EVERYDAY, "etcd-everyday"), (SCALE_OUT, "scale-out")],
