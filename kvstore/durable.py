@@ -160,7 +160,7 @@ def open_private(path: str, flags: int) -> int:
 def make_directory(path: Path, mode: int = 0o700, parents_mode: int = 0o777) -> None:
     """Creates `path` and its parents, unless they exist, so that they survive a crash."""
     if not path.is_dir():
-        if not path.parent.exists():
+        if path.parent != path and not path.parent.exists():  # even `.` may be out of reach
             make_directory(path.parent, parents_mode, parents_mode)
         path.mkdir(mode, exist_ok=True)
         with suppress(PermissionError):  # a parent that this user may write but not read

@@ -15,8 +15,10 @@ def file_mode(path: str | os.PathLike[str]) -> int:
     """
     try:
         return os.stat(path).st_mode
-    except FileNotFoundError, NotADirectoryError:
-        return 0
+    except OSError as problem:
+        if problem.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+            return 0
+        raise
 
 
 def read_small_file(path: str | os.PathLike[str]) -> bytes:

@@ -32,8 +32,7 @@ def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
     """
     explicit_path = os.environ.get(CONFIG_FILE_VARIABLE)
     path = expand_home(Path(explicit_path)) if explicit_path else default_config_path()
-    # If even the folder is hidden, the home is another user's, as after `su`.
-    if not explicit_path and not (path.parent.is_dir() and S_ISREG(file_mode(path))):
+    if not explicit_path and not _has_own_file(path):
         return path, {}
     from kvstore.server.node.settings.settings_file import read_settings  # noqa: PLC0415 - few have the file
 
@@ -43,6 +42,22 @@ def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
             f"config file {path} has unknown option {unknown[0]}; valid: {', '.join(names)}"
         )
     return path, {name: _as_argument(name, value, path) for name, value in found.items()}
+
+
+def _has_own_file(path: Path) -> bool:
+    """Returns whether the user has a config file at `path`. Raises OSError if that is unknown.
+
+    A user has none in the closed home of another user, where HOME may point after `su`.
+    """
+    try:
+        return S_ISREG(file_mode(path))
+    except PermissionError:
+        closed = next(filter(os.path.lexists, path.parents), None)
+        if os.name == "nt" or closed == path.parent:
+            raise
+        if closed and closed.lstat().st_uid == os.geteuid():
+            raise
+        return False
 
 
 def _as_argument(name: str, value: object, path: Path) -> str:

@@ -20,6 +20,7 @@ from kvstore.local.plan import (
     stringify_settings,
 )
 from kvstore.local.state import DATA_FOLDER, LocalClusterState, LocalNode
+from kvstore.small_files import file_mode
 
 _NUMBERED: Final = re.compile(r"n([1-9][0-9]*)")
 
@@ -47,7 +48,7 @@ def was_admitted(folder: Path, node: LocalNode) -> bool:
     """Returns whether the new `node` has a commit log, which it creates once it is a member."""
     from kvstore.server.node.datadir.directory_layout import LOG_FOLDER  # noqa: PLC0415 - slow to load
 
-    return (folder / node.node_id / DATA_FOLDER / LOG_FOLDER).exists()
+    return bool(file_mode(folder / node.node_id / DATA_FOLDER / LOG_FOLDER))
 
 
 def _choose_port(state: LocalClusterState) -> int:

@@ -35,7 +35,7 @@ from kvstore.durable import locked_directory, make_directory, write_together
 from kvstore.errors import ConfigurationError, InvalidArgument
 from kvstore.security.access import check_name
 from kvstore.security.tls_contexts import NODE_URI_PREFIX, USER_URI_PREFIX
-from kvstore.small_files import read_small_file
+from kvstore.small_files import file_mode, read_small_file
 
 CA: Final = "ca"
 DAYS_DEFAULT: Final = 365
@@ -69,9 +69,9 @@ class CertificateAuthority:
     def open(cls, folder: Path) -> CertificateAuthority | None:
         """Loads the CA in `folder`; returns None if there is none. Raises ConfigurationError."""
         pem, key_file = folder / f"{CA}.pem", folder / f"{CA}.key"
-        if not pem.exists() and not key_file.exists():
-            return None
         try:
+            if not file_mode(pem) and not file_mode(key_file):
+                return None
             certificate = x509.load_pem_x509_certificate(read_small_file(pem))
             key = load_pem_private_key(read_small_file(key_file), None)
         except OSError as problem:

@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from stat import S_ISDIR, S_ISREG
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
@@ -18,6 +19,7 @@ from kvstore.codec.text import to_json
 from kvstore.datatools.files.input_file import InputFile
 from kvstore.datatools.files.row_json import dump_json, parse_json
 from kvstore.errors import ConfigurationError
+from kvstore.small_files import file_mode
 
 PARQUET_SIGNATURE: Final = b"PAR1"
 _NULL: Final = "__HIVE_DEFAULT_PARTITION__"
@@ -75,7 +77,7 @@ def _files(directory: Path, skipped: list[Path]) -> Iterator[Path]:
                 f"{directory} is a table of {_TABLE_LOGS[path.name]}, whose files keep deleted"
                 " rows; save it as plain Parquet first"
             )
-        if path.name == "_temporary" and any(each.is_file() for each in path.rglob("*")):
+        if path.name == "_temporary" and path.is_dir() and _holds_files(path):
             raise ConfigurationError(
                 f"{path} holds unfinished rows: wait until the table's writer has finished, or"
                 " delete that folder to import the other rows"
@@ -84,7 +86,7 @@ def _files(directory: Path, skipped: list[Path]) -> Iterator[Path]:
             skipped += [
                 each
                 for each in (path, *sorted(path.rglob("*")))
-                if each.suffix == ".parquet" and each.is_file()
+                if each.suffix == ".parquet" and not each.is_dir()
             ]
         elif path.is_dir():
             yield from _files(path, skipped)
@@ -95,6 +97,12 @@ def _files(directory: Path, skipped: list[Path]) -> Iterator[Path]:
                 f"{path} is not Parquet, and a directory must hold only that; import the files one"
                 " by one"
             )
+
+
+def _holds_files(path: Path) -> bool:
+    """Returns whether `path` is a file, or has one below it. Raises OSError if that is unknown."""
+    mode = file_mode(path)
+    return any(map(_holds_files, path.iterdir())) if S_ISDIR(mode) else S_ISREG(mode)
 
 
 def _omissions(directory: Path, files: list[Path], skipped: list[Path]) -> Iterator[str]:
