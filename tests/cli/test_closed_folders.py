@@ -79,6 +79,16 @@ def test_only_the_closed_home_of_another_user_counts_as_one_without_a_config_fil
     assert read_client_file([])[1] == {}
 
 
+def test_another_users_link_into_a_closed_folder_is_no_config_file(
+    config: Path, monkeypatch: pytest.MonkeyPatch, close: Close
+) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    config.rmdir()
+    config.symlink_to("dotfiles/config")
+    close(config.parent / "dotfiles")
+    assert read_client_file([])[1] == {}
+
+
 def test_a_link_to_itself_is_no_config_file(config: Path) -> None:
     (config / "kvstore").symlink_to("kvstore")
     assert read_client_file([])[1] == {}
@@ -92,11 +102,12 @@ def test_a_closed_working_directory_is_reported_in_one_line(
     assert "Permission denied" in error_line(command("certs", "create", "certs", "--nodes=n1"))
 
 
-def test_a_hidden_ca_is_not_replaced(tmp_path: Path, close: Close) -> None:
-    for name in ("ca.pem", "ca.key"):
+@pytest.mark.parametrize("names", [["ca.pem", "ca.key"], ["ca.pem"], ["ca.key"]])
+def test_a_hidden_ca_is_not_replaced(tmp_path: Path, close: Close, names: list[str]) -> None:
+    for name in names:
         (tmp_path / name).symlink_to(tmp_path / "vault" / name)
     close(tmp_path / "vault")
-    with pytest.raises(ConfigurationError, match=r"ca\.pem: Permission denied"):
+    with pytest.raises(ConfigurationError, match=f"{names[0]}: Permission denied"):
         CertificateAuthority.open(tmp_path)
 
 
@@ -114,6 +125,23 @@ def test_hidden_unfinished_rows_stop_an_import(table: Path, close: Close, closed
     close(table / closed)
     with pytest.raises(PermissionError):
         InputDirectory(table)
+
+
+def test_a_link_to_hidden_unfinished_rows_stops_an_import(table: Path, close: Close) -> None:
+    (table / "_temporary").symlink_to(".staging/rows")
+    close(table / ".staging")
+    with pytest.raises(PermissionError):
+        InputDirectory(table)
+
+
+def test_a_file_or_a_cycle_of_links_is_no_folder_of_unfinished_rows(table: Path) -> None:
+    (table / "_temporary").touch()
+    assert InputDirectory(table).warnings == []
+    (table / "_temporary").unlink()
+    (table / "_temporary").mkdir()
+    for name, target in {"a": ".", "b": ".", "up": ".."}.items():
+        (table / "_temporary" / name).symlink_to(target)
+    assert InputDirectory(table).warnings == []
 
 
 def test_an_import_warns_of_a_skipped_file_that_is_hidden(table: Path, close: Close) -> None:

@@ -77,7 +77,7 @@ def _files(directory: Path, skipped: list[Path]) -> Iterator[Path]:
                 f"{directory} is a table of {_TABLE_LOGS[path.name]}, whose files keep deleted"
                 " rows; save it as plain Parquet first"
             )
-        if path.name == "_temporary" and path.is_dir() and _holds_files(path):
+        if path.name == "_temporary" and S_ISDIR(file_mode(path)) and _holds_files(path):
             raise ConfigurationError(
                 f"{path} holds unfinished rows: wait until the table's writer has finished, or"
                 " delete that folder to import the other rows"
@@ -99,10 +99,15 @@ def _files(directory: Path, skipped: list[Path]) -> Iterator[Path]:
             )
 
 
-def _holds_files(path: Path) -> bool:
-    """Returns whether `path` is a file, or has one below it. Raises OSError if that is unknown."""
-    mode = file_mode(path)
-    return any(map(_holds_files, path.iterdir())) if S_ISDIR(mode) else S_ISREG(mode)
+def _holds_files(folder: Path) -> bool:
+    """Returns whether a file lies below `folder`. Raises OSError if that is unknown.
+
+    Follows no link to a folder, because such links can form a cycle.
+    """
+    return any(
+        _holds_files(each) if S_ISDIR(each.lstat().st_mode) else S_ISREG(file_mode(each))
+        for each in folder.iterdir()
+    )
 
 
 def _omissions(directory: Path, files: list[Path], skipped: list[Path]) -> Iterator[str]:
