@@ -130,13 +130,15 @@ class Access:
     """An immutable version (epoch) of all users and roles. `with_change` returns the next
     version."""
 
-    __slots__ = ("_by_token_id", "_rights", "epoch", "roles", "users")
+    __slots__ = ("_by_token_id", "_rights", "epoch", "roles", "stamp", "users")
 
     def __init__(
         self, epoch: int = 0, roles: Iterable[Role] = (), users: Iterable[User] = ()
     ) -> None:
         """Version (`epoch`) 0 is the initial state, before any change."""
         self.epoch: Final = epoch
+        self.stamp: Final = object()
+        """Identifies this state, without keeping its users in memory. An epoch can repeat."""
         self.roles: Final[Mapping[str, Role]] = _by_name("roles", roles, ROLES_MAX)
         self.users: Final[Mapping[str, User]] = _by_name("users", users, USERS_MAX)
         self._rights: dict[str, Rights] = {}

@@ -21,7 +21,7 @@ from kvstore.errors import CorruptionError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.security import caller as identity
-from kvstore.security.access import NO_RIGHTS, Access
+from kvstore.security.access import NO_RIGHTS
 from kvstore.server.replica.log.times import TickTimes
 from kvstore.server.replica.requests import SectionStatus
 from kvstore.server.service.admin import backup_service
@@ -281,7 +281,7 @@ async def test_backups_are_limited_per_user_and_for_all_users_together(
 ) -> None:
     def stalled(user: str) -> Caller:
         rights = replace(NO_RIGHTS, is_admin=user == "admin")
-        known = CallerContext(identity.Caller(peer="", user=user), Access(), None, rights)
+        known = CallerContext(identity.Caller(peer="", user=user), object(), None, rights)
         token = CALLER_CONTEXT.set(known)
         caller = Caller(stage.service, 0)
         CALLER_CONTEXT.reset(token)

@@ -11,14 +11,13 @@ import structlog
 from structlog.testing import capture_logs
 
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.security.access import Access
 from kvstore.security.caller import Caller
 from kvstore.security.login import new_token
 from kvstore.server.node.logs import configure_logging
 from kvstore.server.service.auth import audit
 from kvstore.server.service.auth.caller_context import CallerContext
 
-ADA = CallerContext(Caller("host:1", user="ada"), Access(), None, None)
+ADA = CallerContext(Caller("host:1", user="ada"), object(), None, None)
 
 
 @pytest.fixture(autouse=True)
@@ -84,7 +83,7 @@ def test_refusals_of_anonymous_callers_from_one_host_do_not_hide_those_of_anothe
     with capture_logs() as logs:
         for peer in ("a:1", "a:2", "b:1"):
             audit.log_refusal(
-                CallerContext(Caller(peer), Access(), None, None), "Get", "present a token"
+                CallerContext(Caller(peer), object(), None, None), "Get", "present a token"
             )
     assert [each["peer"] for each in logs] == ["a:1", "b:1"]
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import inspect
 import time
 from collections.abc import Mapping
 from typing import Any, cast
@@ -203,13 +205,25 @@ async def test_calls_that_manage_the_cluster_are_for_admins_and_nodes(door: Auth
     await door(JOIN, Call(Caller("a", node="n9")))  # not in the map yet: it is joining
 
 
-async def test_a_peers_connection_keeps_no_former_state_of_the_users(door: AuthHarness) -> None:
+async def test_a_peers_connection_keeps_no_outdated_callers(door: AuthHarness) -> None:
     call = Call(Caller("a", node="n1"))
     for user in ("ada", "bob", "eve"):
         door.meta.give(user, "app")
         call.headers = dict(forwarding_login(user).headers)
         await door(GET, call)
-    assert [each.access for each in call.caller_cache.values()] == [door.meta.access]
+    assert [each.caller.user for each in call.caller_cache.values()] == ["eve"]
+
+
+async def test_a_caller_keeps_no_former_state_of_all_users(door: AuthHarness) -> None:
+    """An idle connection holds its last caller, and so does each timer that a call has set."""
+    door.meta.give("ada", "app")
+    door.interceptor.tick()
+    former, idle = door.meta.access, Call(Caller("a", user="ada"))
+    caller_context = await door(GET, idle)
+    door.meta.give("bob", "app")
+    door.interceptor.tick()
+    assert not [each for each in gc.get_referrers(former) if not inspect.iscoroutine(each)]
+    assert [role.name for role in caller_context.roles] == ["app"]
 
 
 async def test_a_forwarded_call_has_only_the_rights_of_its_user(door: AuthHarness) -> None:

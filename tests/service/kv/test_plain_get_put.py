@@ -12,7 +12,6 @@ import pytest
 from kvstore import AsyncClient
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed, Code
-from kvstore.security.access import Access
 from kvstore.security.caller import Caller
 from kvstore.server.service.auth import user_clients
 from kvstore.server.service.auth.caller_context import CALLER_CONTEXT, CallerContext
@@ -169,7 +168,7 @@ async def test_a_users_client_stays_open_for_a_put_without_a_task(fast, monkeypa
     clients = UserClients(others, lambda _login: next(of_alice_and_bob))
 
     async def call_as(user):
-        CALLER_CONTEXT.set(CallerContext(Caller("", user=user), Access(), None, None))
+        CALLER_CONTEXT.set(CallerContext(Caller("", user=user), object(), None, None))
         clients.for_caller()
 
     await asyncio.create_task(call_as("alice"))

@@ -13,7 +13,7 @@ from kvstore.errors import ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2 import frames
 from kvstore.net.http2.handler import Handler
-from kvstore.security.access import Access, Rights
+from kvstore.security.access import Rights
 from kvstore.security.caller import Caller
 from kvstore.server.replica.requests import SectionResult, SectionStatus
 from kvstore.server.service.auth.caller_context import CALLER_CONTEXT, CallerContext
@@ -241,7 +241,7 @@ async def test_all_connections_of_a_user_have_one_share() -> None:
         CALLER_CONTEXT.set(
             CallerContext(
                 Caller(peer, user=user),
-                Access(),
+                object(),
                 None,
                 Rights(KeyRangeSet.of_prefixes([b""]), KeyRangeSet([])),
             )

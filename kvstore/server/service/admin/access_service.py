@@ -59,7 +59,7 @@ class AccessService:
         since_s = host.monotonic_s() - ACCESS_STALENESS_S_MAX
         if not host.parts.follower_reads.has_map_as_of(since_s):
             raise Unavailable(f"this node {STALE_USERS}: ask another one")
-        roles = caller.access.roles_of(caller.caller.user or "")
+        roles = caller.roles
         return pb.GetRightsResponse(
             needs_login=caller.is_anonymous,
             read_prefixes=sorted({prefix for role in roles for prefix in role.read}),

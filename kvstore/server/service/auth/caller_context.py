@@ -11,7 +11,7 @@ from kvstore.cluster.ids import NodeId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.key_ranges import KeyRange
 from kvstore.errors import PermissionDenied
-from kvstore.security.access import Access, Rights
+from kvstore.security.access import Rights, Role
 from kvstore.security.caller import Caller
 
 ACCESS_STALENESS_S_MAX: Final = 1.0
@@ -30,7 +30,8 @@ class CallerContext:
     """
 
     caller: Caller
-    access: Access
+    access_stamp: object
+    """The `Access.stamp` of that version. Idle connections and timers keep a caller for long."""
     cluster_map: ClusterMap | None
     rights: Rights | None
     """None if permissions are off on this node."""
@@ -41,9 +42,11 @@ class CallerContext:
     is_anonymous: bool = False
     """Whether the caller has presented neither a token nor a certificate."""
     is_unknown: bool = False
-    """Whether `access` lacks the caller's user or token, which may be revoked, or very new."""
+    """Whether that version lacks the caller's user or token, which may be revoked, or very new."""
     is_forwarded: bool = False
     """Whether another node has authenticated the caller, and has passed its call on."""
+    roles: Sequence[Role] = ()
+    """The roles of the caller's user."""
     authorize: Callable[[], None] | None = field(default=None, compare=False)
     """For an admin call: checks the caller against the latest users. Raises CallFailed."""
     ranges: list[KeyRange] | None = field(default=None, compare=False)

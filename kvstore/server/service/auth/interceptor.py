@@ -231,10 +231,9 @@ class AuthInterceptor:
                 self._record_certificate(context.caller)
             is_new = caller_context is None or bool(caller_context.auth_error)
             caller_context = self._authenticate(context, access, cluster_map, *shown)
-            # A peer's connection outlives the tokens that it forwards, and each outdated caller
-            # holds a former state of all users.
+            # A peer's connection outlives the tokens that it forwards.
             for key, each in list(callers.items()):
-                if each.is_forwarded and each.access is not access:
+                if each.is_forwarded and each.access_stamp is not access.stamp:
                     del callers[key]
             if len(callers) >= _CALLERS_MAX:
                 callers.clear()
@@ -293,7 +292,7 @@ class AuthInterceptor:
         is_unknown = bool(problem and (caller.user or caller.token_id))
         return CallerContext(
             caller,
-            access,
+            access.stamp,
             cluster_map,
             rights,
             problem,
@@ -301,6 +300,7 @@ class AuthInterceptor:
             is_anonymous,
             is_unknown,
             is_forwarded=forwarded_user is not None,
+            roles=access.roles_of(caller.user or ""),
             logged_reads=set() if forwarded_user is None else self._forwarded_reads_of(access),
         )
 
@@ -429,7 +429,7 @@ def _is_outdated(
     cached: CallerContext, context: Context, access: Access, cluster_map: ClusterMap | None
 ) -> bool:
     """Returns whether a connection's caller must be authenticated again."""
-    if cached.access is not access:
+    if cached.access_stamp is not access.stamp:
         return True
     if cached.cluster_map is cluster_map:
         return False
