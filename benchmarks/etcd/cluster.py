@@ -176,5 +176,8 @@ def _is_healthy(address: str) -> bool:
     try:
         with urllib.request.urlopen(f"http://{address}/health", timeout=2) as answer:
             return b'"true"' in answer.read()
-    except OSError, urllib.error.URLError:
-        return False
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+    except OSError:
+        pass
+    return False

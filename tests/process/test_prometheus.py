@@ -73,10 +73,13 @@ class Server:
             url = f"http://{self._address}/api/v1/{path}?{urlencode(query)}"
             with urlopen(url, timeout=10) as response:
                 return json.load(response)["data"]
-        except URLError as problem:
-            if isinstance(problem, HTTPError) and problem.code != 503:
-                raise AssertionError(problem.read().decode()) from problem
-            return None
+        except HTTPError as refusal:
+            with refusal:
+                if refusal.code != 503:
+                    raise AssertionError(refusal.read().decode()) from refusal
+        except URLError:
+            pass
+        return None
 
     def firing(self) -> set[tuple[str, str]]:
         """The alerts that fire, and for which node."""
