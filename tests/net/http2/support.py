@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
@@ -12,6 +11,7 @@ import grpc
 import grpc.aio
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.local.plan import free_ports
 from kvstore.net.closing import close_server
 from kvstore.net.http2 import frames
 from kvstore.net.http2.calls import ClientConnection
@@ -353,5 +353,4 @@ async def grpcio_server(
 
 
 def unused_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        return int(taken.getsockname()[1])
+    return free_ports("127.0.0.1", 1)[0]
