@@ -14,6 +14,7 @@ from kvstore.client import gateway_hooks
 from kvstore.gateways.redis.core.command import NO_KEYS, CommandFlag
 from kvstore.gateways.redis.server.gateway import ALL_COMMANDS
 from kvstore.gateways.redis.tracking.changes import UserTracking
+from kvstore.gateways.redis.tracking.table import TrackingTable
 from tests.redis.comparison.conftest import Connection, connected, gateway_port
 from tests.redis.comparison.test_replies import in_memory
 
@@ -83,6 +84,8 @@ async def test_replies_and_invalidations_arrive_in_the_same_order_as_from_redis(
         return heard
 
     monkeypatch.setattr(UserTracking, "_watch", watch_nothing)
+    # A timer repeats an invalidation if it happens to fire between a commit and its reply.
+    monkeypatch.setattr(TrackingTable, "announce_overdue", lambda _self: None)
     monkeypatch.setattr(gateway_hooks, "write_marks", lambda _txn: "")
     async with gateway_port(in_memory()) as port:
         assert await run(port) == await run(redis_port)
