@@ -24,6 +24,8 @@ GENERATOR_VERSION = "1.76.0"
 generator, so this version must match the lower bounds in pyproject.toml."""
 # protoc writes imports relative to proto/; ours live under kvstore.generated.
 IMPORT = re.compile(r"^from (kvstore|cluster)\.v1 import", re.MULTILINE)
+# A module imports another only to load its messages first, which a lazy import would not do.
+DEPENDENCY = re.compile(r"^from kvstore\.generated\S+ import \w+_pb2 as (\w+)$", re.MULTILINE)
 
 
 def generator() -> Path:
@@ -53,6 +55,8 @@ def generate(target: Path) -> None:
         shutil.copy(path, target / PUBLIC)
     for path in sorted([*target.rglob("*_pb2*.py"), *target.rglob("*_pb2.pyi")]):
         text = IMPORT.sub(r"from kvstore.generated.\1.v1 import", path.read_text())
+        if path.name.endswith("_pb2.py"):
+            text = DEPENDENCY.sub(r"\g<0>\n\1.DESCRIPTOR  # resolves a lazy import", text)
         path.write_text(text)
         for folder in path.relative_to(target).parents:
             (target / folder / "__init__.py").touch()

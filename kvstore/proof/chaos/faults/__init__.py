@@ -6,10 +6,11 @@ Begin with `fault.py`, the base class.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from kvstore.errors import ConfigurationError
 from kvstore.parsing.values import split_list
-from kvstore.proof.chaos.faults import (  # noqa: F401 - for FAULTS
+from kvstore.proof.chaos.faults import (
     lasting,
     machines,
     network,
@@ -18,6 +19,9 @@ from kvstore.proof.chaos.faults import (  # noqa: F401 - for FAULTS
 )
 from kvstore.proof.chaos.faults.fault import FAULTS, Fault
 from kvstore.proof.chaos.target import ChaosTarget
+
+_DECLARING_MODULES: Final = (lasting, machines, network, processes, reshaping)
+"""These fill FAULTS when they are loaded. Naming them loads them with lazy imports too."""
 
 
 def parse_fault_kinds(text: str) -> tuple[type[Fault], ...]:

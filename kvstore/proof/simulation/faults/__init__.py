@@ -29,7 +29,7 @@ from typing import Final
 
 from kvstore.errors import ConfigurationError
 from kvstore.proof.simulation.config import WINDOWS_TICK_S, FaultProfile, WorkerWorkloads
-from kvstore.proof.simulation.faults import (  # noqa: F401 - for KINDS
+from kvstore.proof.simulation.faults import (
     addresses,
     copies,
     machines,
@@ -40,6 +40,18 @@ from kvstore.proof.simulation.faults import (  # noqa: F401 - for KINDS
     reshaping,
 )
 from kvstore.proof.simulation.faults.context import FAULT_KINDS
+
+_DECLARING_MODULES: Final = (
+    addresses,
+    copies,
+    machines,
+    moves,
+    network,
+    nodes,
+    outdated,
+    reshaping,
+)
+"""These fill FAULT_KINDS when they are loaded. Naming them loads them with lazy imports too."""
 
 
 def _kinds_of(*profiles: str) -> tuple[str, ...]:
