@@ -1,6 +1,7 @@
-# `make` without a target lists the targets. Needs only make and Python 3.14.
+# `make` without a target lists the targets. Needs only make and Python 3.15 or 3.14.
 # The durations of the tests are those on two slow cores of 2 GHz.
-# To choose the interpreter: make test PYTHON=/path/to/python. By default, the first that is supported.
+# To choose the interpreter: make test PYTHON=/path/to/python. It must be a Python 3.14, for
+# rocksdict. By default it is the first in PATH, or else one that uv provides.
 PYTHON ?=
 VENV := .venv
 BIN := $(VENV)/bin
@@ -57,7 +58,7 @@ MODELS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help help-all environment demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos installed test-environment compiled simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-windows test-arm64 test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help help-all environment lock demo test test-all test-changed test-slow test-no-clock test-real-clock test-nightly test-tools durations chaos installed test-environment compiled simulate models mutants coverage mutmut soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-python315 test-installation test-windows test-arm64 test-kubernetes check format proto docs site release clean
 
 # Two hash signs describe an everyday target, and three describe one that only help-all lists.
 EVERYDAY := \#\#
@@ -82,20 +83,26 @@ $(VENV)/pyvenv.cfg: FORCE
 	@tools/create_venv.sh $(VENV) "$(PYTHON)"
 
 # Each installation includes those above it. Stamp files come last, so a failed one is repeated.
-INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-$(READY): pyproject.toml $(VENV)/pyvenv.cfg
+INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
+PACKAGES := pyproject.toml constraints.txt $(VENV)/pyvenv.cfg
+$(READY): $(PACKAGES)
 	$(INSTALL) --no-compile --prefer-binary --editable .
 	@touch $@
 
-$(READY_TEST): pyproject.toml $(VENV)/pyvenv.cfg
-	$(INSTALL) --no-compile --only-binary :all: --editable '.[test]'
+$(READY_TEST): $(PACKAGES)
+	$(INSTALL) --no-compile --only-binary :all: --editable '.[redis]' --group test
 	@touch $(READY) $@
 
-# pip's cache may hold a uWSGI that is linked to another installation of Python.
-$(READY_DEV): pyproject.toml $(VENV)/pyvenv.cfg
+# pip's cache may hold a uWSGI that is linked to another installation of Python. With more than one
+# thread, uWSGI's build sometimes links before it has compiled everything.
+$(READY_DEV): $(PACKAGES)
 	@$(BIN)/python -m pip cache remove 'u[wW][sS][gG][iI]' >/dev/null 2>&1 || true
-	$(INSTALL) --no-compile --prefer-binary --editable '.[dev]'
+	CPUCOUNT=1 $(INSTALL) --no-compile --prefer-binary --editable '.[http,parquet,redis,s3,telemetry]' --group dev
 	@touch $(READY) $(READY_TEST) $@
+
+lock: $(VENV)/pyvenv.cfg ## Pin the newest allowed versions of all packages in constraints.txt
+	$(INSTALL) uv
+	$(BIN)/python -m tools.lock_packages
 
 demo: $(READY) ## Start three nodes, load real data, kill a leader, and check that nothing is lost
 	@PATH="$(CURDIR)/$(BIN):$$PATH" bash examples/demo.sh "$(DATA)"
@@ -133,9 +140,10 @@ test-nightly: $(READY_DEV) ### Run the rest of the campaigns in tests/nightly.to
 test-tools: $(READY_DEV) ### Test the simulator, chaos, the judge, the mutants and this Makefile (4 minutes)
 	$(PYTEST) --numprocesses 2 $(TOOLS)
 
-durations: $(READY_DEV) ### Time tests on an idle machine, and update tests/durations.txt (TESTS=; all take an hour)
-	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) --record-durations \
-		-m 'not chaos and not (nightly and process)' $(TESTS)
+durations: $(READY_DEV) ### Update tests/durations.txt, by timing TESTS= or else from the last .ci/run
+	test -z "$(TESTS)" || { mkdir -p build && rm -f build/times && TEST_TIMES=build/times \
+		$(PYTEST) --numprocesses 2 -m 'not chaos and not nightly' $(TESTS); }
+	$(BIN)/python -m tests.support.durations $(if $(TESTS),build/times,build/ci/times)
 
 CAMPAIGN = @JOBS=$(JOBS) CHAOS='$(CHAOS)' PATH="$(abspath $(BIN)):$$PATH" python tools/campaigns.py $@
 chaos-%: $(VENV)/pyvenv.cfg ## Run a campaign of tests/campaigns.toml, such as chaos-redis; chaos-list names them
@@ -210,14 +218,14 @@ test-wheel-built: $(COMPILED_READY)
 	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py tests/process/test_ipv6.py \
 		-m 'not nightly and not chaos' --numprocesses 2 --dist worksteal
 
-# Earlier releases run on the oldest Python that they supported, if this machine has it.
+# The last release needs today's Python. Earlier ones run on 3.11, if this machine has it.
 build/released-%/.ready: $(VENV)/pyvenv.cfg
 	@git cat-file -e $* || { echo "commit $* is missing: git fetch --unshallow" >&2; exit 2; }
 	rm -rf $(@D) && mkdir -p $(@D)/source
 	git archive $* | tar -x -C $(@D)/source
 	for python in python3.11 /usr/bin/python3.11 $(BIN)/python; do \
 		$$python -m venv --clear $(@D)/venv 2>/dev/null && break; done
-	$(@D)/venv/bin/python -m pip install --quiet $(@D)/source
+	$(@D)/venv/bin/python -m pip install --quiet --constraint constraints.txt $(@D)/source
 	@touch $@
 
 test-upgrade: $(READY_DEV) $(RELEASED)/.ready $(TOO_OLD)/.ready ## Test a rolling upgrade under load, and everyday scripts of the last release (9 minutes)
@@ -226,7 +234,22 @@ test-upgrade: $(READY_DEV) $(RELEASED)/.ready $(TOO_OLD)/.ready ## Test a rollin
 		tests/compat/test_rolling_upgrade.py tests/compat/test_downgrade.py tests/compat/test_too_old_release.py \
 		tests/compat/test_shared_backup.py tests/compat/test_everyday_scripts.py -m chaos -k '$(UPGRADES)'
 
-test-installation: $(READY_DEV) ### Run the README's commands with the wheel, and with an installation from git (2 minutes)
+# Users have Python 3.15, on which nodes cannot run. Their packages go into a cache of this target.
+PYTHON_315 ?= python3.15
+VENV_315 := build/python315
+$(VENV_315)/.ready: pyproject.toml constraints.txt
+	$(PYTHON_315) -m venv --clear $(@D)
+	$(subst $(BIN),$(@D)/bin,$(INSTALL)) --no-compile --only-binary :all: --editable '.[redis,telemetry]' --group test trio
+	@touch $@
+
+CLIENT_TESTS := tests/client tests/process/keys tests/compat/test_programs.py tests/testing tests/test_lazy_imports.py
+test-python315: $(READY_DEV) $(VENV_315)/.ready ### Run the client's tests, and the README in a new installation, on Python 3.15 (4 minutes)
+	XDG_CACHE_HOME="$(CURDIR)/$(VENV_315)/cache" PIP_CONSTRAINT=constraints.txt $(VENV_315)/bin/kvstore local prepare
+	XDG_CACHE_HOME="$(CURDIR)/$(VENV_315)/cache" $(VENV_315)/bin/python -m pytest --numprocesses 2 --dist loadfile \
+		-m 'not nightly and not chaos' $(CLIENT_TESTS)
+	INSTALLATION_CONSTRAINTS=constraints.txt $(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos -k 'wheel and uv_tool'
+
+test-installation: $(READY_DEV) ### Run the README with the newest packages: from a wheel and from git, with pip and with uv (5 minutes)
 	$(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos
 
 # A Python of another platform with this checkout, under Wine or qemu.
@@ -296,7 +319,7 @@ site: $(READY_DEV) ## Build the documentation as a web site in build/site; a bro
 
 # Takes the compiled wheel that the benchmarks and test-compiled use.
 release: site $(COMPILED_READY) ## Build the distributions, the chart's package and the site in dist/; publish nothing
-	$(INSTALL) --editable '.[release]'
+	$(INSTALL) --group release
 	PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/build/programs/bin" \
 		tools/build_release.sh $(COMPILED)/dist/*.whl build/site
 

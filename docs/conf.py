@@ -31,7 +31,7 @@ include_patterns = [
     "deploy/**.md",
     "examples/*/README.md",
 ]
-exclude_patterns = [".*", "build", "dist"]
+exclude_patterns = [".*", "build", "dist", "venv"]
 myst_heading_anchors = 6  # the anchors that GitHub gives to headings
 highlight_language = "none"
 suppress_warnings = ["myst.header", "misc.highlighting_failure"]  # neither affects a reader

@@ -65,9 +65,9 @@ docs/internals/testing.md explains the methods. This is the list of suites.
 Tests are skipped if a program is missing. `tests/install_programs.sh` installs Prometheus, Chromium
 and others as root on Debian, and SeaweedFS (for S3) and Helm with `micromamba`.
 
-The tests need Python 3.14. `make test PYTHON=/path/to/python` recreates `.venv` with that
-interpreter. `PYTHONPATH=$PWD/tests/support/macos make test` imitates macOS, once the packages are
-installed.
+The tests run on Python 3.14. `make test PYTHON=/path/to/python` recreates `.venv` with that
+interpreter, and `make test-python315` runs the client's tests on Python 3.15.
+`PYTHONPATH=$PWD/tests/support/macos make test` imitates macOS, once the packages are installed.
 
 `.ci/run` runs at least one case of every test that is not marked `chaos`. For a test with many
 cases, `tests/nightly.toml` lists those cases, and `make test-nightly` runs the others. Cases marked

@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import itertools
 import json
-import os
-import random
 import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -22,13 +18,12 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 from kvstore.cli.main import main
-from kvstore.local import LocalCluster, plan
+from kvstore.local import LocalCluster
 from kvstore.server.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.system import machine
-from tests.compat import released
 from tests.support import (
     cpu_times,
-    durations,
+    flaky_tests,
     nightly_tests,
     schedule,
     slow_tests,
@@ -59,7 +54,6 @@ class Finished:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--record-durations", action="store_true", help="update tests/durations.txt")
     parser.addoption("--longest-first", action="store_true", help="begin with the longest files")
     parser.addoption("--stage", choices=stages.NAMES, help="ignore the files of other stages")
 
@@ -73,10 +67,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "nightly: part of `make test-nightly`; see nightly.toml")
-    if config.getoption("--record-durations") and "PYTEST_XDIST_WORKER" not in os.environ:
-        config.pluginmanager.register(durations.Recorder())
     config.pluginmanager.register(schedule)
     cpu_times.register(config)
+    flaky_tests.register(config)
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m deselects
@@ -148,25 +141,6 @@ def without_collections() -> Iterator[None]:
     gc.disable()
     yield
     gc.enable()
-
-
-@pytest.fixture(scope="session", autouse=True)
-def ports_of_this_worker() -> Iterator[None]:
-    """Gives each worker its own share of the ports, and hands them out in turn.
-
-    Otherwise a test could get a port that is assigned but looks free: its node is not listening
-    yet, is down, or listens on another address, such as ::1.
-    """
-    number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    free = [port for port in plan._outside_ephemeral() if port not in released.PORTS]
-    share, turns = free[number::workers], itertools.count()
-    random.shuffle(share)  # a local cluster would continue a run of ports, into other shares
-    in_turn = SimpleNamespace(choice=lambda ports: ports[next(turns) % len(ports)])
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(plan, "_outside_ephemeral", lambda: share)
-        patch.setattr(plan, "random", in_turn)
-        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

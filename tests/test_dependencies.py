@@ -6,6 +6,9 @@ from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from tools import lock_packages
 
 PROJECT = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))
 
@@ -53,3 +56,18 @@ def test_cryptography_49_is_allowed_only_where_it_has_a_wheel(
         if each.name == "cryptography" and (not each.marker or each.marker.evaluate(environment))
     ]
     assert all(allowed) is has_wheel
+
+
+def test_the_lock_pins_an_allowed_version_of_every_requirement_and_names_no_index() -> None:
+    lines = lock_packages.FILE.read_text().removeprefix(lock_packages.HEADER).splitlines()
+    pins = [Requirement(line) for line in lines]  # refuses options, such as --index-url
+    assert not any(each.url for each in pins)
+    locked = {each.name: str(each.specifier).removeprefix("==") for each in pins}
+    for line in lock_packages.requirements():
+        wanted = Requirement(line)
+        if not line.startswith(lock_packages.NOT_LOCKED):
+            assert locked[canonicalize_name(wanted.name)] in wanted.specifier, "run make lock"
+
+
+def test_no_requirement_names_kvstore_which_on_pypi_is_another_project() -> None:
+    assert "kvstore" not in [Requirement(each).name for each in lock_packages.requirements()]

@@ -17,7 +17,7 @@ from typing import Final
 
 from kvstore import AsyncClient, LocalCluster
 from kvstore.errors import KVStoreError
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from tests.dashboard.canned import CannedClient, served
 from tests.dashboard.clusters import cluster_of
 from tools.browser import Browser, Page, find_chromium

@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [check, quick, slow, tools, upgrade, demo, containers, models, wheel]
+        stage: [check, quick, slow, python315, tools, upgrade, demo, containers, models, wheel]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -25,6 +25,9 @@ jobs:
         with:
           fetch-depth: 0 # the tests of compatibility run earlier releases
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 
 _HOST: Final = "127.0.0.1"
 _READY_TIMEOUT_S: Final = 120.0

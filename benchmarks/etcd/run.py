@@ -8,7 +8,7 @@ The stores are:
   gathered       the same, with all leaders on one node
   one-partition  the same, with one Raft group, as etcd has
   etcd           3.5 or later, called by goroutines of one Go process
-  etcd-python    the same, with a Python client in each process, if the extra `bench` is installed
+  etcd-python    the same, with a Python client in each process, if the group `bench` is installed
   valkey         if `valkey-server` is on the PATH. Valkey syncs every write and waits for one
                  replica's sync, but its reads are not linearizable
 

@@ -28,7 +28,8 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import cpu_seconds
 from benchmarks.support.report import markdown_table, write_report
 from kvstore import LocalCluster
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 
 _KEYS_PER_CALL = 10_000
 _VALUE = "v" * 100

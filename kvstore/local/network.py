@@ -16,7 +16,8 @@ from kvstore.client.sync.background import BackgroundLoop
 from kvstore.errors import ConfigurationError
 from kvstore.local.certs import tls_of
 from kvstore.local.lost_responses import ResponseLoser
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.local.proxy import ConnectionFilter, LinkDirection, ProxyLink
 from kvstore.local.state import LocalClusterState
 

@@ -10,15 +10,8 @@ from typing import Final
 from kvstore.errors import ConfigurationError
 from kvstore.local.certs import FOLDER as CERTS
 from kvstore.local.gateways import GATEWAY_FOLDERS
-from kvstore.local.plan import (
-    FREE_PORT_MIN,
-    HOST,
-    NODES_MAX,
-    PORT_MAX,
-    free_ports,
-    is_port_free,
-    stringify_settings,
-)
+from kvstore.local.plan import HOST, NODES_MAX, stringify_settings
+from kvstore.local.ports import FREE_PORT_MIN, PORT_MAX, free_ports, is_port_free
 from kvstore.local.state import DATA_FOLDER, LocalClusterState, LocalNode
 from kvstore.small_files import file_mode
 

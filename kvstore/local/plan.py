@@ -1,72 +1,16 @@
-"""Turns a requested configuration into a new local cluster, or checks it against an existing one.
-
-Unless the user names ports, free ones are chosen outside the ephemeral range. Otherwise an outgoing
-connection could take the port of a node that is briefly down.
-"""
+"""Turns a requested configuration into a new local cluster, or checks it against a stored one."""
 
 from __future__ import annotations
 
-import random
-import socket
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from kvstore.errors import ConfigurationError
 from kvstore.local.certs import client_command, is_secure, user_given_settings
+from kvstore.local.ports import consecutive_ports, free_ports
 from kvstore.local.state import LocalClusterConfig, LocalClusterState, LocalNode, Place
-
-_EPHEMERAL: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
-FREE_PORT_MIN: Final = 10_000
-"""The lowest port that is chosen automatically."""
-PORT_MAX: Final = 65_535
-_ATTEMPTS_MAX: Final = 1000
-
-
-def is_port_free(host: str, port: int) -> bool:
-    """Returns whether a node could listen on `host`:`port` now."""
-    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
-        # Like the node, ignore lingering connections of an earlier process.
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((host, port))
-            probe.listen(1)
-        except OSError:
-            return False
-    return True
-
-
-def free_ports(host: str, count: int) -> list[int]:
-    """Returns `count` distinct free ports. Raises ConfigurationError if it finds too few."""
-    candidates = _outside_ephemeral()
-    found: list[int] = []
-    for _ in range(_ATTEMPTS_MAX):
-        if len(found) == count:
-            return found
-        port = random.choice(candidates)
-        if port not in found and is_port_free(host, port):
-            found.append(port)
-    raise ConfigurationError(f"{count} free ports were not found on {host}; name a --base-port")
-
-
-def consecutive_ports(base_port: int, count: int) -> list[int]:
-    """Returns `count` ports from `base_port` on. Raises ConfigurationError if out of range."""
-    if not 1 <= base_port <= PORT_MAX - count + 1:
-        raise ConfigurationError(
-            f"base-port is {base_port}; for {count} nodes the limit is 1 to {PORT_MAX - count + 1}"
-        )
-    return list(range(base_port, base_port + count))
-
-
-def _outside_ephemeral() -> list[int]:
-    low, high = 32_768, 65_535  # the fallback covers the ranges of Linux and macOS
-    with suppress(OSError, ValueError):
-        low, high = map(int, _EPHEMERAL.read_text().split())
-    outside = [port for port in range(FREE_PORT_MIN, PORT_MAX + 1) if not low <= port <= high]
-    return outside or list(range(FREE_PORT_MIN, PORT_MAX + 1))
-
 
 HOST: Final = "127.0.0.1"
 NODES_MAX: Final = 16

@@ -13,6 +13,7 @@ _CLI_VARIABLES: Final = (
     "CLIENT_CONFIG",
     "CONFIG",
     "ENDPOINTS",
+    "NODE_PYTHON",
     "OUTPUT",
     "TIMEOUT",
     "TOKEN",

@@ -7,6 +7,7 @@ client until a test requests one of the fixtures.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
@@ -62,11 +63,27 @@ def kvstore_cluster(
     """
     from kvstore.local import LocalCluster  # noqa: PLC0415 - only when a test needs it
 
+    _prepare_nodes_visibly(pytestconfig)
     with LocalCluster(**kvstore_cluster_options) as cluster:
         if kvstore_cluster_options.get("network_faults"):
             pytestconfig.stash[_FAULTY_CLUSTER] = cluster
         yield cluster
         pytestconfig.stash[_FAULTY_CLUSTER] = None
+
+
+def _prepare_nodes_visibly(config: pytest.Config) -> None:
+    """Installs what the nodes need, if anything, without letting pytest capture that news."""
+    from kvstore.errors import ConfigurationError  # noqa: PLC0415 - only when a test needs it
+    from kvstore.local.node_python import prepare_nodes  # noqa: PLC0415
+    from kvstore.server.node.platform_check import check_node_platform  # noqa: PLC0415
+
+    check_node_platform()
+    capture = config.pluginmanager.get_plugin("capturemanager")
+    try:
+        with capture.global_and_fixture_disabled() if capture else nullcontext():
+            prepare_nodes()
+    except ConfigurationError as problem:
+        raise pytest.fail.Exception(str(problem), pytrace=False) from None
 
 
 @pytest.fixture

@@ -15,7 +15,8 @@ from benchmarks.cloud.delays import Delays, new_injector
 from benchmarks.cloud.run import block_cache_bytes, main
 from benchmarks.large.engine_log import EngineActivity, EngineLog
 from benchmarks.large.sustained import Minute, verdict
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.support.slow_disks import needs_slow_reads
 
 

@@ -18,7 +18,8 @@ import pytest
 import redis
 
 from kvstore import LocalCluster
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.proof.judge.operation import SEPARATOR, Operation, OpKind, OpOutcome, TxnStep
 from kvstore.proof.judge.serializability.transactions import judge_transactions
 from tests.redis.processes import gateway

@@ -29,6 +29,7 @@ def _tree(tmp_path: Path) -> Path:
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     fake(tmp_path, "bin/make", 'echo "made $1"')
     fake(tmp_path, "bin/python3", "")
+    fake(tmp_path, "bin/python3.15", "")
     fake(tmp_path, "bin/spin", "")
     fake(tmp_path, INSTALL, "")
     fake(tmp_path, "tests/docker/compose_check.sh", "")
@@ -111,6 +112,16 @@ def test_a_stage_fails_if_either_of_its_parts_fails(tree):
     for target in ("test-no-clock", "test-real-clock"):
         fake(tree, "bin/make", f"test $1 != {target}")
         assert run(tree, "slow")[::2] == (1, {"programs": ("passed", 0), "slow": ("FAILED", 0)})
+
+
+@pytest.mark.parametrize(
+    ("stages", "code"), [(["quick", "slow"], 0), (["slow", "tools", "demo"], 1)]
+)
+def test_the_summary_names_the_flaky_tests_and_more_than_three_fail_the_run(tree, stages, code):
+    fake(tree, "bin/make", 'test $1 = environment || echo "tests/test_$1.py" >>$FLAKY_TESTS')
+    exit_code, output, _ = run(tree, *stages)
+    assert exit_code == code
+    assert output.partition("== summary")[2].count("FLAKY tests/test_") == 3 + code
 
 
 def test_a_run_ends_with_its_times_and_its_costliest_tests(tree):

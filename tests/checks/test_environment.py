@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -35,12 +37,12 @@ def add_python(path: Path, version: tuple[int, int] | None = None, prefix: str =
 @pytest.fixture(name="tree")
 def _tree(tmp_path: Path) -> Path:
     tree = tmp_path / "my checkout"
-    write(tree, {"pyproject.toml": "", "pip.py": PIP})
+    write(tree, {"pyproject.toml": "", "constraints.txt": "", "pip.py": PIP})
     for folder in ("bin", "cluster", "kvstore", "tools"):
         (tree / folder).mkdir()
     for file in ("Makefile", "tools/create_venv.sh"):
         shutil.copy(ROOT / file, tree / file)
-    for program in ("make", "find", "touch"):
+    for program in ("make", "find", "touch", "rm"):
         (tree / "bin" / program).symlink_to(shutil.which(program))
     add_python(tree / "bin/python3")
     return tree
@@ -62,7 +64,7 @@ def make(tree: Path, *arguments: str, target: str = ".ready-test", code: int = 0
 def test_each_set_of_packages_is_installed_once(tree: Path) -> None:
     assert make(tree).count("installed") == 1
     assert "installed" not in make(tree, "PYTHON=python3") + make(tree, target=".ready")
-    assert "installed .[dev]" in make(tree, target=".ready-dev")
+    assert "installed dev" in make(tree, target=".ready-dev")
     assert "installed" not in make(tree) + make(tree, target=".ready-dev")
 
 
@@ -73,7 +75,29 @@ def test_an_unsupported_python_is_never_used(tree: Path, version: tuple[int, int
     add_python(tree / "bin/python3.14")
     assert "Python 3.14, but python3 is not one" in make(tree, "PYTHON=python3", code=2)
     assert not (tree / ".venv").exists()
-    assert "installed .[test]" in make(tree)
+    assert not (tree / "build/uv").exists()
+    assert "installed test" in make(tree)
+
+
+@pytest.mark.parametrize("can_download", [True, False])
+def test_a_missing_python_comes_from_uv(tree: Path, can_download: bool) -> None:
+    add_python(tree / "bin/python3", (3, 15))
+    add_python(tree / "downloaded")
+    (tree / "bin/uv").write_text(f"""#!/bin/sh
+        case $2 in
+        install) {"touch has-python" if can_download else "exit 2"};;
+        find) test -n "$UV_PYTHON_INSTALL_DIR" -a -e has-python && echo "$PWD/downloaded";;
+        esac""")
+    (tree / "bin/uv").chmod(0o755)
+    output = make(tree, code=0 if can_download else 2)
+    assert "downloading Python 3.14 with uv, into build/python" in output
+    assert ("installed test" in output) == (tree / ".venv").exists() == can_download
+
+
+def test_a_changed_lock_is_installed(tree: Path) -> None:
+    make(tree)
+    os.utime(tree / "constraints.txt", (time.time() + 9, time.time() + 9))
+    assert "--constraint constraints.txt" in make(tree)
 
 
 def test_a_python_without_ensurepip_is_refused_with_debians_package(tree: Path) -> None:
@@ -88,7 +112,7 @@ def test_a_working_environment_is_replaced_only_if_another_python_is_named(tree:
     make(tree)
     make(tree, "PYTHON=mistyped", code=2)
     assert (tree / ".venv/.ready-dev").exists()
-    assert "installed .[test]" in make(tree, f"PYTHON={tree}/bin/python3")
+    assert "installed test" in make(tree, f"PYTHON={tree}/bin/python3")
     assert not (tree / ".venv/.ready-dev").exists()
 
 
@@ -99,14 +123,14 @@ def test_an_environment_without_a_usable_python_is_replaced_only_on_request(tree
     (tree / ".venv/bin/python").unlink()
     assert "again with PYTHON=python3" in make(tree, code=2)
     assert (tree / ".venv/.ready").exists()
-    assert "installed .[test]" in make(tree, "PYTHON=python3")
+    assert "installed test" in make(tree, "PYTHON=python3")
 
 
 def test_a_failed_installation_is_repeated(tree: Path) -> None:
     write(tree, {"pip.py": f"{PIP}; sys.exit(1)"})
     make(tree, code=2)
     write(tree, {"pip.py": PIP})
-    assert "installed .[test]" in make(tree)
+    assert "installed test" in make(tree)
 
 
 def test_an_environment_without_pip_gets_it_and_keeps_its_files(tree: Path) -> None:

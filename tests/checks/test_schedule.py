@@ -15,27 +15,29 @@ from tests.support.checkouts import write
 
 ROOT = Path(__file__).parents[2]
 CONFTEST = """
-from tests.support import cpu_times, schedule
+from tests.support import cpu_times, flaky_tests, schedule
 def pytest_addoption(parser): parser.addoption("--longest-first", action="store_true")
 def pytest_configure(config):
     config.pluginmanager.register(schedule)
     cpu_times.register(config)
+    flaky_tests.register(config)
 """
 
 
-def run_pytest(tree, files, *options):
+def run_pytest(tree, files, *options, **more_variables):
     write(tree, {"conftest.py": CONFTEST, "pytest.ini": "", **files})
     variables = {
         "PYTHONPATH": str(ROOT),
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
         "TEST_TIMES": str(tree / "times"),
+        **more_variables,
     }
     command = [sys.executable, "-P", "-m", "pytest", "-q", "-p", "pytest_timeout", *options]
     command += ["--import-mode=importlib", "-W", "ignore"]
     done = subprocess.run(
         command, cwd=tree, env=os.environ | variables, capture_output=True, text=True, check=False
     )
-    return done.stdout
+    return f"{done.stdout}\nexit code {done.returncode}"
 
 
 def test_only_tests_that_show_no_sign_of_waiting_count_as_having_no_clock(tmp_path):
@@ -69,7 +71,7 @@ def test_busy():
 """
     run_pytest(tmp_path, {"test_a.py": test})
     idle, busy = (line.split() for line in (tmp_path / "times").read_text().splitlines())
-    assert (idle[2], busy[2]) == ("test_a.py::test_idle", "test_a.py::test_busy")
+    assert (idle[4], busy[4]) == ("test_a.py::test_idle", "test_a.py::test_busy")
     assert float(idle[0]) < 0.4 < float(busy[0])
 
 
@@ -85,6 +87,42 @@ def test_the_cpu_clock_includes_a_process_that_still_runs():
         node.communicate(b"\n")
 
 
+FAILS_AT_FIRST = """
+import os, pytest
+@pytest.mark.parametrize("case", {cases})
+def test_it(case, tmp_path):
+    if not os.path.exists(case):
+        open(case, "w").close()
+        print("the log of the first run")
+        assert False
+    {later}
+"""
+
+
+@pytest.mark.parametrize(
+    ("folder", "cases", "later", "flaky", "code"),
+    [
+        ("client", ["a b::c"], "pass", 1, 0),
+        ("client", ["a", "b", "c"], "pass", 3, 0),
+        ("client", ["a", "b", "c", "d"], "pass", 0, 1),
+        ("client", ["a", "b"], "assert case == 'a'", 1, 1),
+        ("client", ["a"], "pytest.skip()", 0, 1),
+        ("simulation", ["a"], "pass", 0, 1),
+    ],
+)
+def test_up_to_three_failed_tests_with_a_real_clock_may_pass_in_a_second_run(
+    tmp_path, folder, cases, later, flaky, code
+):
+    files = {f"tests/{folder}/test_a.py": FAILS_AT_FIRST.format(cases=cases, later=later)}
+    (listed := tmp_path / "flaky").touch()
+    workers = ("-p", "xdist.plugin", "-n", "1") if flaky == 1 else ()
+    output = run_pytest(tmp_path, files, *workers, FLAKY_TESTS=str(listed))
+    assert output.endswith(f"exit code {code}")
+    assert len(listed.read_text().splitlines()) == flaky
+    logs = output.split("\nFLAKY ")[1:]
+    assert ["--- Captured stdout call\nthe log of the" in each for each in logs] == [True] * flaky
+
+
 def test_the_long_files_exist():
     files = durations.long_files()
     assert files
@@ -94,20 +132,26 @@ def test_the_long_files_exist():
 def test_recording_updates_the_durations_of_the_tests_that_passed(tmp_path, monkeypatch):
     monkeypatch.setattr(durations, "ROOT", tmp_path)
     monkeypatch.setattr(durations, "FILE", tmp_path / "durations.txt")
-    write(tmp_path, {"a.py": "faster failed new unselected nodes"})
-    durations.FILE.write_text("a.py::faster 3\na.py::failed 3\na.py::gone 3\na.py::unselected 3\n")
-    recorder = durations.Recorder()
-    for name, seconds in [("faster", 0.1), ("failed", 0.1), ("new[1]", 0.4), ("new[2]", 0.4)]:
-        report = Mock(nodeid=f"a.py::{name}", duration=seconds, keywords=[], when="call")
-        report.passed = name != "failed"
-        recorder.pytest_runtest_logreport(report)
-    report = Mock(nodeid="a.py::nodes", duration=70, keywords=["process"], when="call")
-    recorder.pytest_runtest_logreport(report)
-    recorder.pytest_sessionfinish()
+    tests = """
+import time, pytest
+def test_faster(): pass
+def test_failed(): assert False
+@pytest.mark.parametrize("seconds", [0.3, 0.31])
+def test_new(seconds): time.sleep(seconds)
+def unselected(): pass
+"""
+    run_pytest(tmp_path, {"test_a.py": tests})
+    with (tmp_path / "times").open("a") as times:
+        times.write("1 90 70 process test_a.py::nodes[a b]\n1 90 80 process test_a.py::nodes[a b]")
+    before = ("test_faster", "test_failed", "gone", "unselected")
+    durations.FILE.write_text("".join(f"test_a.py::{name} 3\n" for name in before))
 
-    expected = {"a.py": 70, "a.py::failed": 3, "a.py::new": 0.8, "a.py::unselected": 3}
-    assert durations.read() == expected
-    assert durations.long_files() == {"a.py": pytest.approx(76.8)}
+    durations.update(tmp_path / "times")
+
+    recorded = durations.read()
+    assert (new_s := recorded.pop("test_a.py::test_new")) > 0.55
+    assert recorded == {"test_a.py": 70, "test_a.py::test_failed": 3, "test_a.py::unselected": 3}
+    assert durations.long_files() == {"test_a.py": pytest.approx(76 + new_s)}
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ import pytest
 from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.client.admin.hot_keys import HotKey, HotSpot, advice_on
 from kvstore.dashboard.guards import Secrets
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from tests.dashboard.canned import KEYS, CannedClient, served
 from tests.dashboard.clusters import NODE_SHAPE, cluster_of
 from tools.browser import Browser, Page, find_chromium

@@ -16,7 +16,8 @@ import pytest
 from kvstore.cli.admin.dashboard import _make_secrets
 from kvstore.cli.commands import parser_of
 from kvstore.cli.options import Options
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.security.login import new_token
 from tests.support.certs import Certs
 from tests.support.waiting import block_until

@@ -15,7 +15,7 @@ import pytest
 from kvstore.dashboard import server
 from kvstore.dashboard.guards import Secrets
 from kvstore.errors import ConfigurationError
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from tests.dashboard.canned import CannedClient, served
 from tests.dashboard.clusters import cluster_of
 

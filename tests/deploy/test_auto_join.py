@@ -17,7 +17,8 @@ import pytest
 
 from kvstore import Client
 from kvstore.local import launch
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, wait_until
 from tests.conftest import Command
 

@@ -1,34 +1,42 @@
-"""The README works outside the checkout, with the wheel and with an installation from git.
+"""A new user's first hour works outside the checkout, on Python 3.15, however kvstore is installed.
 
-A client also works on Python 3.15. These tests download kvstore's dependencies, so they run only
-with `make test-installation`.
+These tests download the newest dependencies, so they run only with `make test-installation`. CI
+runs one case with the versions in the file that `INSTALLATION_CONSTRAINTS` names.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import shutil
+import socket
 import subprocess
 import sys
-import venv
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from kvstore import LocalCluster
-from tests.cli.test_readme import ROOT, environment, follow_readme, run
+from tests.cli.test_readme import ROOT, environment, follow_readme, run, start_cluster
 
 __all__ = ["environment"]  # a fixture
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
+pytestmark = [
+    pytest.mark.chaos,
+    pytest.mark.timeout(1200),
+    pytest.mark.skipif(not shutil.which("python3.15"), reason="needs python3.15"),
+]
+
+DATA = ROOT / "examples/debian-packages.jsonl.xz"
+KEY = "debian/bookworm/bash"
 
 
 def wheel(folder: Path) -> str:
     """Builds the source distribution, and the wheel from that."""
-    subprocess.run([sys.executable, "-m", "build", "--outdir", folder, ROOT], check=True)
+    command = [sys.executable, "-m", "build", "--installer", "uv", "--outdir", folder, ROOT]
+    subprocess.run(command, check=True)
     (built,) = folder.glob("*.whl")
-    return str(built)
+    return f"{built}[redis,http]"
 
 
 def git_url(_folder: Path) -> str:
@@ -41,36 +49,63 @@ def git_url(_folder: Path) -> str:
     return line.replace("COMMIT", commit.strip())
 
 
+def pip(source: str, folder: Path, variables: dict[str, str]) -> Path:
+    """Installs in a new virtual environment, and returns its folder of programs."""
+    run("python3.15 -m venv venv", variables, folder)
+    run(f"venv/bin/pip install --quiet '{source}' pytest", variables, folder)
+    return folder / "venv/bin"
+
+
+def uv_tool(source: str, folder: Path, variables: dict[str, str]) -> Path:
+    """Installs as a tool of uv, and returns the folder of programs of its environment."""
+    places = {"UV_TOOL_DIR": str(folder / "tools"), "UV_TOOL_BIN_DIR": str(folder / "bin")}
+    run(f"uv tool install --python 3.15 --with pytest '{source}'", variables | places, folder)
+    return folder / "tools/kvstore/bin"
+
+
+@pytest.mark.parametrize("install", [pip, uv_tool])
 @pytest.mark.parametrize("source", [wheel, git_url])
-def test_an_installation_runs_the_readme(
-    source: Callable[[Path], str], environment: dict[str, str], tmp_path: Path
+def test_a_new_installation_does_the_main_job(
+    source: Callable[[Path], str],
+    install: Callable[..., Path],
+    environment: dict[str, str],
+    tmp_path: Path,
 ) -> None:
-    home, installed = tmp_path / "home", tmp_path / "venv"
-    venv.create(installed, symlinks=True)
-    python = str(installed / "bin" / "python")
-    pip = [sys.executable, "-m", "pip", "--python", python]
-    subprocess.run([*pip, "install", "--quiet", source(tmp_path / "dist"), "pytest"], check=True)
-    home.mkdir()
-    environment["PATH"] = f"{installed / 'bin'}:{environment['PATH']}"
+    if constraints := os.environ.get("INSTALLATION_CONSTRAINTS"):
+        environment["UV_CONSTRAINT"] = (ROOT / constraints).as_uri()
     environment.pop("PYTHONPATH", None)
+    environment["XDG_CACHE_HOME"] = str(tmp_path / "cache")
+    programs = install(source(tmp_path / "dist"), tmp_path, environment)
+    environment |= {"PATH": f"{programs}:{environment['PATH']}", "PYTHONWARNINGS": "error"}
+    (home := tmp_path / "home").mkdir()
+    where = "python -c 'import kvstore.cluster, sys; print(kvstore.cluster.__file__, sys.version)'"
+    file, version, *_ = run(where, environment, home).split()
+    assert (file.startswith(str(programs.parent)), version[:5]) == (True, "3.15.")
 
-    assert run("command -v kvstore", environment, home).startswith(str(installed))
-    where = "python -c 'import kvstore.cluster; print(kvstore.cluster.__file__)'"
-    assert run(where, environment, home).startswith(str(installed))
-    follow_readme(environment, home)
+    # Only the first start installs. From then on, any download would fail.
+    first = run("kvstore local up --base-port 0 2>&1", environment, home)
+    assert f"Installing their packages once, in {tmp_path}/cache/kvstore/nodes-" in first
+    assert "Installing" not in run("kvstore local down --delete-data 2>&1", environment, home)
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        environment["https_proxy"] = f"http://127.0.0.1:{refusing.getsockname()[1]}"
+        environment |= {"PIP_NO_INDEX": "1", "UV_OFFLINE": "1", "UV_NO_CACHE": "1"}
+        follow_readme(dict(environment), home)
+        run("kvstore local down --delete-data", environment, home)
+        survive_a_leader(dict(environment), home)
+        run("kvstore chaos --duration 4 --faults kill --workload register", environment, home)
+        run("kvstore simulate --seed 1 --profile calm", environment, home)
 
 
-@pytest.mark.skipif(not shutil.which("python3.15"), reason="needs python3.15")
-def test_programs_on_the_next_python_get_the_same_results(tmp_path: Path) -> None:
-    def results(python: str | Path) -> dict[str, object]:
-        with LocalCluster() as cluster:
-            command = python, "-m", "programs", cluster.endpoints
-            return json.loads(subprocess.check_output(command, cwd=ROOT / "tests/compat"))
-
-    python = tmp_path / "venv/bin/python"
-    subprocess.run(["python3.15", "-m", "venv", "venv"], cwd=tmp_path, check=True)
-    subprocess.run([python, "-m", "pip", "install", "--quiet", ROOT], check=True)
-    assert results(python) == results(sys.executable)
-    serve = python, "-m", "kvstore", "local", "up", "--base-port", "0", "--data-dir", "data"
-    refused = subprocess.run(serve, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert (refused.returncode, "Python 3.14" in refused.stderr) == (2, True), refused.stderr
+def survive_a_leader(environment: dict[str, str], folder: Path) -> None:
+    """Imports real data, kills a key's leader, and reads the key and the stopped node's files."""
+    start_cluster(environment, folder)
+    run("kvstore local up --redis-port 0 --http-port 0", environment, folder)
+    run(f"kvstore import '{DATA}'", environment, folder)
+    leader = json.loads(run(f"kvstore --output json locate {KEY}", environment, folder))["leader"]
+    run(f"kvstore local kill {leader}", environment, folder)
+    assert "GNU Bourne Again SHell" in run(f"kvstore get {KEY}", environment, folder)
+    data = f'"$XDG_STATE_HOME"/kvstore/local/{leader}/data'
+    report = json.loads(run(f"kvstore --output json inspect {data}", environment, folder))
+    assert (report["node"], report["damaged"]) == (leader, False)
+    run("kvstore local down --delete-data", environment, folder)

@@ -17,7 +17,8 @@ import pytest
 
 from kvstore.cli.commands import parser_of
 from kvstore.cli.exits import ExitCode
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.server.node.settings.settings_sources import load_settings
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "systemd"

@@ -6,7 +6,8 @@ import json
 
 import pytest
 
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.docker.users_project import DATA, IMAGE, KVSTORE, UsersProject, node, run
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(600)]

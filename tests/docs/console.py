@@ -21,7 +21,8 @@ from textwrap import dedent
 from typing import Final
 
 from kvstore.local import launch
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, wait_until
 
 ROOT: Final = Path(__file__).parents[2]

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.docs.console import Operator
 
 pytestmark = [

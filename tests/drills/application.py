@@ -10,7 +10,8 @@ import redis
 
 from kvstore import Client, Transaction
 from kvstore.client.lock.holder import new_owner
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.drills.commands import TIMEOUT_S, Shell
 from tests.drills.ledger import REDIS, UNREADABLE, Ledger, State, Value
 from tests.drills.site import Site

@@ -32,6 +32,7 @@ _FORKS.set_forkserver_preload(
         "kvstore.cli.admin.cluster",
         "kvstore.server.node.certificate_watch",
         "kvstore.server.node.process",
+        "kvstore.server.storage.engine.read_only",
         "kvstore.cli.history.listing",
         "kvstore.cli.process.redis_process",
         "kvstore.client.admin.recovery.steps",

@@ -21,7 +21,8 @@ from urllib.parse import urlencode
 
 import pytest
 
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.support.waiting import block_until
 from tests.support.warm_commands import start_command
 

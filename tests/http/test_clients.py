@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client, LocalCluster
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.http.support import Http, code_of, load, needs
 from tests.support.nginx import NGINX, nginx
 from tools.browser import Browser, find_chromium

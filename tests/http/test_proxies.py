@@ -17,7 +17,8 @@ from threading import Event
 import pytest
 
 from kvstore import Client, LocalCluster
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.http.support import TIMEOUT_S, Gateway, Http, basic, code_of, load, run_gateway
 from tests.proxies.programs import NODE_MODULES
 from tests.proxies.rig import HAPROXY

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from tests.support.nginx import nginx
 
 PYTHON = os.environ.get("KVSTORE_RELEASED_PYTHON", sys.executable)

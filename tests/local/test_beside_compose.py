@@ -8,7 +8,8 @@ import pytest
 from kvstore.cli.process import local
 from kvstore.errors import ConfigurationError
 from kvstore.local import compose, gateways
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.local.processes import ProcessState
 from tests.conftest import error_line
 

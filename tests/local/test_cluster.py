@@ -17,7 +17,7 @@ import pytest
 from kvstore import Client
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local import LocalCluster, ProcessState
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.local.processes import state_of
 from kvstore.local.state import read_state, write_state
 from tests.conftest import Command, error_line, is_healthy, wait_for_status

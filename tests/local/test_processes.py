@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.errors import ConfigurationError
-from kvstore.local.plan import consecutive_ports, free_ports, is_port_free
+from kvstore.local.ports import consecutive_ports, free_ports, is_port_free
 from kvstore.local.processes import (
     ProcessIdentity,
     ProcessState,

@@ -19,7 +19,8 @@ from threading import Event
 
 from kvstore import Client, KVStoreError, LocalCluster
 from kvstore.local.health import HealthProbe
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.local.processes import ProcessState, send_signal, spawn, state_of, wait_until
 from kvstore.proof.chaos.power import ImageDisk, cut_power
 from kvstore.server.commitlog.file_names import segment_name

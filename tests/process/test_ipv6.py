@@ -14,7 +14,8 @@ from collections.abc import Iterator
 import pytest
 
 from kvstore import AsyncClient, Client
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.conftest import Command
 from tests.redis.processes import connected, gateway, readiness
 from tests.support.ipv6 import needs_ipv6

@@ -22,7 +22,7 @@ import pytest
 from kvstore import AsyncClient, Client, Tls
 from kvstore.generated.kvstore.v1 import kv_pb2, kv_pb2_grpc
 from kvstore.local.health import HealthProbe
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.security import certificates
 from tests.conftest import Command, is_healthy, wait_for_status
 from tests.net.http2.support import OPTIONS

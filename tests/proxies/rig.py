@@ -21,7 +21,7 @@ import pytest
 from kvstore import AsyncClient
 from kvstore.client.transport.channel import DirectChannel, try_call_node
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.local.proxy import LinkDirection, ProxyLink
 from kvstore.net.methods import Method
 from kvstore.proof.chaos.mesh import ProxyMesh

@@ -16,7 +16,8 @@ import pytest
 
 from kvstore import Client, LocalCluster
 from kvstore.local.gateways import REDIS
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.conftest import Command, error_line
 from tests.redis.processes import connected, gateway, readiness
 from tests.support.certs import Certs

@@ -1,7 +1,8 @@
 """A pytest plugin that measures the CPU time of each test, with all processes that it starts.
 
-If the variable `TEST_TIMES` names a file, each test appends a line to it: CPU seconds, wall seconds
-and the test's id. `.ci/run` prints the costliest tests from that file.
+If the variable `TEST_TIMES` names a file, each test appends a line to it: CPU seconds, wall
+seconds, those without the test's waits for a core, its kind and its id. The kind is `process`,
+`function`, or `unfinished` if it has not passed. `.ci/run` prints the costliest tests.
 """
 
 from __future__ import annotations
@@ -11,11 +12,13 @@ import os
 import platform
 import struct
 import sys
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+
+from tests.support.solo_time import unstalled_s
 
 _PERF_EVENT_OPEN = {"x86_64": 298, "aarch64": 241}
 _SOFTWARE, _TASK_CLOCK = 1, 1
@@ -44,21 +47,23 @@ def open_cpu_clock() -> Callable[[], float]:
 
 
 class Meter:
-    """Adds `cpu_s` to each report of a test's setup, call and teardown."""
+    """Adds `cpu_s` and `own_s` to each report of a test's setup, call and teardown."""
 
     def __init__(self) -> None:
         self._clock = open_cpu_clock()
-        self._reported_s = 0.0
+        self._reported_s = self._reported_own_s = 0.0
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_logstart(self) -> None:
-        self._reported_s = self._clock()
+        self._reported_s, self._reported_own_s = self._clock(), unstalled_s()
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self):
         report = yield
         before_s, self._reported_s = self._reported_s, self._clock()
         report.cpu_s = self._reported_s - before_s
+        before_s, self._reported_own_s = self._reported_own_s, unstalled_s()
+        report.own_s = self._reported_own_s - before_s
         return report
 
 
@@ -67,16 +72,22 @@ class Writer:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._cpu_s: Counter[str] = Counter()
-        self._wall_s: Counter[str] = Counter()
+        self._reports: defaultdict[str, list[pytest.TestReport]] = defaultdict(list)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        test = report.nodeid
-        self._cpu_s[test] += getattr(report, "cpu_s", 0.0)  # a worker that crashed reports none
-        self._wall_s[test] += report.duration
-        if report.when == "teardown":
-            with self._path.open("a") as file:
-                file.write(f"{self._cpu_s.pop(test):7.2f} {self._wall_s.pop(test):7.2f}  {test}\n")
+        self._reports[report.nodeid].append(report)
+        if report.when != "teardown":
+            return
+        reports = self._reports.pop(report.nodeid)
+        seconds = [
+            sum(getattr(each, name, 0.0) for each in reports)  # a worker that crashed reports none
+            for name in ("cpu_s", "duration", "own_s")
+        ]
+        kind = "process" if "process" in report.keywords else "function"
+        if not all(each.passed for each in reports):
+            kind = "unfinished"
+        with self._path.open("a") as file:
+            print(*(f"{each:8.3f}" for each in seconds), f"{kind:10}", report.nodeid, file=file)
 
 
 def register(config: pytest.Config) -> None:

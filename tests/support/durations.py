@@ -1,22 +1,24 @@
 """Reads and writes `tests/durations.txt`, which has the seconds that the longer tests take.
 
 A line names a test function, with the time of all its cases and fixtures. Tests that start
-processes are slow anyway, so a line for their file has their sum. `make durations` updates the
-lines of the tests that it runs.
+processes are slow anyway, so a line for their file has their sum.
+
+    python -m tests.support.durations TIMES
+
+updates the lines of the tests in the file TIMES, which `cpu_times` has written.
 """
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from pathlib import Path
-
-import pytest
 
 ROOT = Path(__file__).parents[2]
 FILE = ROOT / "tests/durations.txt"
 FUNCTION_S_MIN = 0.5
 """A function that takes longer is listed, and so is slow."""
-FILE_S_MIN = 60
+FILE_S_MIN = 20
 """A file that takes this long is listed, and starts before the others."""
 
 
@@ -52,25 +54,25 @@ def _is_long(name: str, seconds: float) -> bool:
     return seconds > (FUNCTION_S_MIN if "::" in name else FILE_S_MIN)
 
 
-class Recorder:
-    """A pytest plugin that updates the file. A test that does not pass keeps its line."""
+def update(times: Path) -> None:
+    """Updates the lines of the tests in `times`. A test that has not passed keeps its line."""
+    cases: dict[tuple[str, str], float] = {}
+    for line in times.read_text().splitlines():
+        _cpu_s, _wall_s, own_s, kind, test = line.split(maxsplit=4)
+        if kind != "unfinished":
+            name = file_of(test) if kind == "process" else function_of(test)
+            # CI runs some tests in several builds.
+            cases[name, test] = min(float(own_s), cases.get((name, test), float("inf")))
+    timed: Counter[str] = Counter()
+    for (name, _test), seconds in cases.items():
+        timed[name] += seconds
+    lines = [
+        f"{name} {seconds:.2f}\n"
+        for name, seconds in sorted({**read(), **timed}.items())
+        if _is_long(name, seconds) and _exists(name)
+    ]
+    FILE.write_text("".join(lines))
 
-    def __init__(self) -> None:
-        self._seconds: Counter[str] = Counter()
-        self._passed: set[str] = set()
 
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        name_of = file_of if "process" in report.keywords else function_of
-        name = name_of(report.nodeid)
-        self._seconds[name] += report.duration
-        if report.when == "call" and report.passed:
-            self._passed.add(name)
-
-    def pytest_sessionfinish(self) -> None:
-        timed = read() | {name: self._seconds[name] for name in self._passed}
-        lines = [
-            f"{name} {seconds:.2f}\n"
-            for name, seconds in sorted(timed.items())
-            if _is_long(name, seconds) and _exists(name)
-        ]
-        FILE.write_text("".join(lines))
+if __name__ == "__main__":
+    update(Path(sys.argv[1]))

@@ -13,7 +13,7 @@ from kvstore import AsyncClient, Tls
 from kvstore.client.admin.access import UserManager
 from kvstore.cluster.ids import META_GROUP, PartitionId, group_of
 from kvstore.cluster.levels import LEVEL
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.security import certificates
 from kvstore.security.access import Role
 from kvstore.security.tls import TlsCredentials

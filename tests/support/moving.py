@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from kvstore import LocalCluster
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.local.state import read_state, write_state
 
 

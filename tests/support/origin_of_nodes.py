@@ -55,7 +55,8 @@ def preload_modules() -> None:
     sys.modules["rich"] = None  # type: ignore[assignment]
     import kvstore.cli.process.serve
     import kvstore.cli.run
-    import kvstore.server.node.process  # noqa: F401
+    import kvstore.server.node.process
+    import kvstore.server.storage.engine.read_only  # noqa: F401
 
     del sys.modules["rich"]
     gc.collect()

@@ -44,7 +44,7 @@ NEED_LARGE_PACKAGES = frozenset(
         "redis/libraries/test_job_queues.py",
     )
 )
-"""Files that import packages of the extra `dev`, so `make test` cannot even collect them."""
+"""Files that import packages of the group `dev`, so `make test` cannot even collect them."""
 
 
 @cache

@@ -19,11 +19,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.local import launch
+from kvstore.local import launch, node_python
 from kvstore.local.processes import ProcessIdentity, spawn
 from tests.support import origin_of_nodes as origin
-
-_KVSTORE = [sys.executable, "-P", "-m", "kvstore"]
 
 
 class _ForkServer:
@@ -39,14 +37,14 @@ class _ForkServer:
         self, argv: Sequence[str], environment: Mapping[str, str], log: Path
     ) -> ProcessIdentity:
         """Replaces `kvstore.local.processes.spawn`, and forks the node if it can."""
-        if argv[: len(_KVSTORE)] != _KVSTORE or _python_variables(environment) != self._variables:
+        kvstore = node_python.node_command()
+        if argv[: len(kvstore)] != kvstore or _python_variables(environment) != self._variables:
             return spawn(argv, environment, log)
-        words = argv[len(_KVSTORE) :]
+        words = argv[len(kvstore) :]
         with self._lock:
             if self._process is None:
-                command = [sys.executable, "-P", origin.__file__]
                 self._process = subprocess.Popen(
-                    command, stdin=self._server_socket, start_new_session=True
+                    _command_of_origin(), stdin=self._server_socket, start_new_session=True
                 )
                 self._server_socket.close()
             origin.send(self._requests, [words, dict(environment), str(log)])
@@ -58,6 +56,14 @@ class _ForkServer:
         self._server_socket.close()
         if self._process is not None:
             self._process.wait()
+
+
+def _command_of_origin() -> list[str]:
+    """Returns the command that starts the fork server on the Python of the nodes."""
+    if node_python.has_engine():
+        return [sys.executable, "-P", origin.__file__]
+    program = f"{node_python._LOAD} runpy.run_path({origin.__file__!r}, run_name='__main__')"
+    return node_python._command(node_python.prepare_nodes(), program)
 
 
 def _python_variables(environment: Mapping[str, str]) -> dict[str, str]:

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.local.plan import HOST, is_port_free
+from kvstore.local.plan import HOST
+from kvstore.local.ports import is_port_free
 from tests.support.waiting import block_until
 
 ROOT = Path(__file__).parents[2]

@@ -1,4 +1,4 @@
-"""Runs a year: `python -m tests.year short|full FOLDER [PORT...]`. The folder keeps the logs."""
+"""Runs a year: `python -m tests.year short|full FOLDER`. The folder keeps the logs."""
 
 from __future__ import annotations
 
@@ -8,9 +8,7 @@ import signal
 import sys
 from pathlib import Path
 
-from kvstore.local.plan import HOST, free_ports
 from tests.year import clock
-from tests.year.deployment import PORTS
 from tests.year.run import PLANS
 from tests.year.year import run_year
 
@@ -21,8 +19,7 @@ def main() -> None:
         folder.mkdir(parents=True, exist_ok=True)
         os.execve(sys.executable, sys.orig_argv, clock.prepare_environment(folder))
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stops the children too
-    ports = [*map(int, sys.argv[3:])] or [*free_ports(HOST, PORTS)]
-    asyncio.run(run_year(plan, folder, ports))
+    asyncio.run(run_year(plan, folder))
 
 
 main()

@@ -12,15 +12,14 @@ from urllib.request import ProxyHandler, build_opener
 
 from kvstore import AsyncClient, LocalCluster, Tls
 from kvstore.client.admin.access import UserManager
-from kvstore.local import plan
 from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.security.certificates import create_certificates
 from tests.support.waiting import until
 from tests.year.clock import DAY_S
 
 TIMEOUT_S = 90
 """For every call and wait. It only has to be long enough for a busy machine."""
-PORTS = 24
 PARTITIONS = 4
 SEGMENT_BYTES = 8 << 20
 NODES = ("n1", "n2", "n3")
@@ -58,12 +57,12 @@ async def kvstore(*words: object) -> str:
 class Deployment:
     """Starts and stops the processes, and reads their logs and metrics."""
 
-    def __init__(self, folder: Path, ports: list[int], step_days: float, keep_days: int) -> None:
+    def __init__(self, folder: Path, step_days: float, keep_days: int) -> None:
         self.folder = folder
         self.keep_days = keep_days
+        ports = free_ports(HOST, len(PROCESSES) + 2)
         self._metrics_ports = {name: ports.pop() for name in PROCESSES}
         self.redis_port, self.http_port = ports.pop(), ports.pop()
-        plan._outside_ephemeral = lambda: ports
         # A watch outlives a jump only if the history is longer than the jump.
         self._settings = {
             "history_s": round(2.5 * step_days * DAY_S),

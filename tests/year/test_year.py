@@ -11,10 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.local.plan import HOST, free_ports
 from tests.year.caps import CAPS
 from tests.year.census import find_growth
-from tests.year.deployment import PORTS, SEGMENT_BYTES
+from tests.year.deployment import SEGMENT_BYTES
 
 ROOT = Path(__file__).parents[2]
 
@@ -32,8 +31,7 @@ ROOT = Path(__file__).parents[2]
     ],
 )
 def test_nothing_grows_and_no_call_fails_in_a_year(plan, tmp_path) -> None:
-    ports = map(str, free_ports(HOST, PORTS))
-    command = [sys.executable, "-m", "tests.year", plan, tmp_path, *ports]
+    command = [sys.executable, "-m", "tests.year", plan, tmp_path]
     with subprocess.Popen(command, cwd=ROOT) as year:
         try:
             assert year.wait() == 0, f"the logs and censuses are in {tmp_path}"

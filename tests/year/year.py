@@ -19,10 +19,10 @@ from tests.year.run import Plan, Run
 _NEVER_RESTARTED = ("n1", "n2", "standby", *SERVICES)
 
 
-async def run_year(plan: Plan, folder: Path, ports: list[int]) -> None:
+async def run_year(plan: Plan, folder: Path) -> None:
     """Raises AssertionError, or the error of a call, unless all goes well."""
     async with AsyncExitStack() as stack:
-        deployment = Deployment(folder, ports, plan.step_days, plan.keep_days)
+        deployment = Deployment(folder, plan.step_days, plan.keep_days)
         await deployment.start(stack)
         run = Run(plan, deployment, Residents(deployment))
         await run.residents.move_in(stack)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import closing
@@ -20,6 +21,7 @@ from kvstore.codec.command import HISTORY_KINDS, Command, OperationKind, decode_
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.text import path_argument, to_cell, to_json
 from kvstore.console.printing import print_message, write_json, write_line, write_table
+from kvstore.local.node_python import has_engine, prepared_node_command
 from kvstore.server.node.platform_check import check_node_platform
 
 if TYPE_CHECKING:
@@ -66,6 +68,9 @@ def add_inspect(parser: Parser) -> None:
 
 def _inspect(options: Options, args: Namespace) -> int:
     check_node_platform()
+    if not has_engine():
+        output = [f"--output={options.output.value}"] if options.output else []
+        return subprocess.call([*prepared_node_command(), *output, "inspect", *args.typed_words])  # noqa: S603 - our own command
     from kvstore.cli.process.stopped_node import StoppedNode  # noqa: PLC0415 - platform-dependent
 
     with closing(StoppedNode(args.directory)) as node:

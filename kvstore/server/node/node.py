@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from functools import cache, partial
-from importlib.metadata import version
+from functools import partial
 from typing import Final, Protocol
 
 import structlog
 
 from kvstore.cluster.errors import REJOINING, AcknowledgedEntriesLost, CommittedEntriesDiffer
 from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, member_of
+from kvstore.cluster.levels import RELEASE
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.placement import count_founders
@@ -381,7 +381,7 @@ class Node:
             host=self.host,
             node_id=NodeId(self._settings.node_id),
             me=self._local_member.me,
-            version=_version(),
+            version=RELEASE,
             level=self._dependencies.level,
             uptime_s=self._uptime_s,
             log_bytes=lambda: self._storage.log.bytes_on_disk,
@@ -714,8 +714,3 @@ class Node:
         finally:
             # Always stop the worker threads, or they would keep the process alive.
             self._cleanup.close()
-
-
-@cache
-def _version() -> str:
-    return version("kvstore")

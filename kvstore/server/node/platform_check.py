@@ -1,4 +1,4 @@
-"""Checks for the dependencies that nodes need and clients do not, which some platforms lack."""
+"""Checks that the operating system can run nodes. Clients also run on Windows."""
 
 from __future__ import annotations
 
@@ -8,17 +8,11 @@ from kvstore.errors import ConfigurationError
 
 
 def check_node_platform() -> None:
-    """Raises ConfigurationError if this platform cannot run a node or read a node's data."""
+    """Raises ConfigurationError if this operating system cannot run a node or read its data."""
     if _is_missing("fcntl"):
         raise ConfigurationError(
             "nodes do not run on Windows: run this command or test on Linux or in WSL. Clients"
             " work here, for example with the cluster that `docker compose up` starts"
-        )
-    if _is_missing("rocksdict"):
-        raise ConfigurationError(
-            "nodes need rocksdict, which kvstore installs only on Linux and macOS on x86-64"
-            " and ARM64, with Python 3.14: run nodes on such a system, or build a wheel of"
-            " rocksdict from its repository"
         )
 
 

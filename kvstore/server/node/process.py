@@ -7,10 +7,10 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, contextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, contextmanager
 from functools import partial
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import structlog
 
@@ -44,8 +44,6 @@ from kvstore.server.service.catch_up import STARTING, watch_catch_up
 from kvstore.server.service.peer.peer_transport import PEERS_BYTES_DEFAULT, PeerTransport
 from kvstore.server.service.server import REQUESTS_BYTES_MAX, NodeServer
 from kvstore.server.storage.engine.engine import PAGE_S_MAX, Engine
-from kvstore.server.storage.engine.read_only import read_own_engine
-from kvstore.server.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.cgroup import memory_limit_bytes
 from kvstore.system.collector import limit_gc_pauses, tune_for_serving
 from kvstore.system.environment import Clock
@@ -65,6 +63,19 @@ _CLOCK: Final = SystemClock()
 _log = structlog.get_logger("kvstore.node")
 
 
+# `check` must work without rocksdict, so these two import the engine only when a node needs it.
+def _open_rocks_engine(path: str, **options: Any) -> Engine:
+    from kvstore.server.storage.engine.rocks_engine import RocksEngine  # noqa: PLC0415
+
+    return RocksEngine(path, **options)
+
+
+def _read_own_engine(path: str) -> AbstractContextManager[Engine | None]:
+    from kvstore.server.storage.engine.read_only import read_own_engine  # noqa: PLC0415
+
+    return read_own_engine(path)
+
+
 def real_dependencies(
     loop: asyncio.AbstractEventLoop,
     clock: Clock,
@@ -73,7 +84,7 @@ def real_dependencies(
     warnings: Callable[[], Sequence[str]] = tuple,
     spans: OtelSpanExporter | None = None,
     certificate_expiries: Callable[[], Mapping[str, CertificateExpiry]] = dict,
-    open_engine: Callable[[str], Engine] = RocksEngine,
+    open_engine: Callable[[str], Engine] = _open_rocks_engine,
     requests_bytes: int = REQUESTS_BYTES_MAX,
     peers_bytes: int = PEERS_BYTES_DEFAULT,
 ) -> NodeDependencies:
@@ -98,7 +109,7 @@ def real_dependencies(
         process_id=os.getpid(),
         bind=bind,
         open_engine=open_engine,
-        read_engine=read_own_engine,
+        read_engine=_read_own_engine,
         start_log_worker=lambda: ThreadWorker(loop, name="kvstore-log"),
         start_flush_worker=lambda: ThreadWorker(loop, name="kvstore-flush"),
         start_watermark_worker=lambda: ThreadWorker(loop, name="kvstore-watermarks"),
@@ -124,7 +135,7 @@ async def serve(
     clock: Clock,
     certificates: CertificateMonitor | None = None,
     spans: OtelSpanExporter | None = None,
-    new_engine: Callable[..., Engine] = RocksEngine,
+    new_engine: Callable[..., Engine] = _open_rocks_engine,
 ) -> int:
     """Runs a node until SIGTERM, SIGINT or a fatal error, and returns the exit code.
 
@@ -288,7 +299,7 @@ def run(
     settings: NodeSettings,
     clock: Clock = _CLOCK,
     new_loop: Callable[[], asyncio.AbstractEventLoop] = new_event_loop,
-    new_engine: Callable[..., Engine] = RocksEngine,
+    new_engine: Callable[..., Engine] = _open_rocks_engine,
     overrides: Sequence[str] = (),
 ) -> int:
     """Runs a node in its own event loop, and returns the exit code.

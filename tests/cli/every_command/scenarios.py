@@ -75,6 +75,7 @@ READS: Final = (
     Scenario("simulate --seed 1"),
     Scenario(f"local status {_LOCAL}"),
     Scenario(f"local logs n1 {_LOCAL}"),
+    Scenario("local prepare"),
     Scenario("shell"),
 )
 

@@ -16,7 +16,8 @@ from kvstore.cli.exits import run_reporting_errors
 from kvstore.cli.run import run
 from kvstore.datatools.archive.names import format_time
 from kvstore.local import LocalCluster
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.local.state import archive_of
 from tests.cli.every_command.scenarios import Scenario
 

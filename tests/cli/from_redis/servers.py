@@ -14,7 +14,8 @@ import pytest
 from redis import ConnectionError as RedisConnectionError
 from redis import Redis
 
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 
 
 class Server(ExitStack):

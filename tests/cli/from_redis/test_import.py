@@ -22,7 +22,8 @@ from kvstore.datatools.from_redis.source import RedisSource
 from kvstore.datatools.from_redis.target import STAGING, GatewayTarget
 from kvstore.gateways.redis.collections.sweeper import sweep
 from kvstore.gateways.redis.tree.layout import PAGES
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.security.certificates import create_certificates
 from tests.cli.from_redis.conftest import LARGE, Import, after, fill, follow
 from tests.cli.from_redis.servers import Server, redis_server

@@ -29,7 +29,8 @@ from kvstore.datatools.archive.recorder import Recorder, Schedule
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Gap, Period
 from kvstore.errors import ConfigurationError
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.security.tls import Tls
 from kvstore.server.node.clocks_file import load_clocks, save_clocks
 from kvstore.system.real import SystemFileSystem

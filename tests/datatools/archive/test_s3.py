@@ -18,7 +18,8 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from kvstore import Client
 from kvstore.datatools.archive import s3
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.conftest import error_line
 from tests.datatools.archive.conftest import await_mark, backing_up, listed, state_at
 from tests.datatools.archive.test_users import check_that_users_are_followed, users_at

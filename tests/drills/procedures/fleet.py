@@ -10,7 +10,8 @@ from pathlib import Path
 from random import Random
 
 from kvstore import Client, ClusterStatus
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.security.tls import Tls
 from tests.drills.commands import TIMEOUT_S, Job, Shell
 from tests.drills.ledger import require_equal

@@ -11,7 +11,8 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from kvstore import LocalCluster
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.server.metrics.catalogue import FAMILIES
 from kvstore.server.service.rpc.listener import can_accept_client
 from tests.metrics.alerts.scene import NODES, RULES, Page, Scene, check_alerts, parse_page

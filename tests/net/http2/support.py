@@ -11,7 +11,7 @@ import grpc
 import grpc.aio
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.net.closing import close_server
 from kvstore.net.http2 import frames
 from kvstore.net.http2.calls import ClientConnection

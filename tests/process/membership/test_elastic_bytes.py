@@ -15,7 +15,7 @@ from kvstore import AsyncClient
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, replica_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.peer.host_messages import SnapshotChunk
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.server.node.node import Node
 from kvstore.server.node.process import real_dependencies
 from kvstore.server.node.settings.settings import NodeSettings

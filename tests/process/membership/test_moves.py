@@ -13,7 +13,7 @@ from kvstore import AsyncClient
 from kvstore.cluster.ids import META_GROUP, MemberId, NodeId, ReplicaId, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
 from kvstore.cluster.partition.meta import MetaCommand, Move, PauseBalance
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.server.control.replica_gc import has_state
 from kvstore.server.node.node import Node
 from kvstore.server.node.process import real_dependencies

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from tests.support.holes import black_hole
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

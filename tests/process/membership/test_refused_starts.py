@@ -14,7 +14,7 @@ import google_crc32c
 import pytest
 
 from kvstore import LocalCluster
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.server.node.datadir.damage_mark import DAMAGED_NAME
 from kvstore.server.node.datadir.directory_layout import ENGINE_FOLDER, LOG_FOLDER
 from kvstore.server.node.datadir.identity import FORMAT_NEWEST, IDENTITY_NAME

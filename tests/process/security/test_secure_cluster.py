@@ -20,7 +20,7 @@ from kvstore.client.admin.node_metrics import METRICS
 from kvstore.client.transport.channel import DirectChannel, call_once
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1.admin_pb2 import MetricsRequest
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.security import certificates
 from kvstore.security.tls import Tls, TlsCredentials
 from tests.conftest import Command

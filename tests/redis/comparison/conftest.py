@@ -17,7 +17,8 @@ import pytest
 from kvstore.gateways.redis.core.replies import encode
 from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.gateways.redis.server.users import ClientFactory
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 
 
 @pytest.fixture(scope="session")

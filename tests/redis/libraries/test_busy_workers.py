@@ -16,7 +16,8 @@ import rq
 from celery import Celery
 
 from kvstore import Client, LocalCluster
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.redis.libraries.test_idle_workers import BULLMQ, ENVIRONMENT, HAPROXY, start_balancer
 from tests.redis.libraries.test_job_queues import needs_bullmq
 from tests.redis.processes import gateway

@@ -24,7 +24,8 @@ from redis.retry import Retry
 
 from benchmarks.redis.applications.workloads import NODE_MODULES
 from kvstore import LocalCluster
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from tests.redis.libraries.test_job_queues import needs_bullmq
 from tests.redis.processes import gateway
 from tests.support.slow_cpu import all_throttled

@@ -15,7 +15,7 @@ from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind, TimeoutNow
 from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, Limits
 from kvstore.generated.cluster.v1 import peer_pb2
-from kvstore.local.plan import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.net.http2.traffic import TRAFFIC
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.peer import PeerHandshake

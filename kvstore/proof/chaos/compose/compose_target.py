@@ -16,7 +16,8 @@ from typing import Any, Final
 from kvstore import AsyncClient
 from kvstore.client.transport.channel import Channel, DirectChannel, OpenChannel
 from kvstore.errors import ConfigurationError, Unavailable
-from kvstore.local.plan import HOST, free_ports
+from kvstore.local.plan import HOST
+from kvstore.local.ports import free_ports
 from kvstore.proof.chaos.commands import in_thread, last_line, run_logged
 from kvstore.proof.chaos.compose import engine
 from kvstore.proof.chaos.compose.network import RunNetwork

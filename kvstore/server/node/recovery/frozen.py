@@ -11,13 +11,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from functools import partial
-from importlib.metadata import version
 from typing import Any, Final
 
 import structlog
 
 from kvstore.cluster.errors import FROZEN, FROZEN_ADVICE
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, member_of, partition_of
+from kvstore.cluster.levels import RELEASE
 from kvstore.codec.limits import Limits
 from kvstore.errors import CorruptionError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2, recovery_pb2
@@ -267,7 +267,7 @@ class _FrozenService:
             node_id=directory.node_id,
             replica_id=directory.replica_id,
             cluster_id=directory.cluster_id,
-            version=version("kvstore"),
+            version=RELEASE,
             level=self.level,
             cluster_level=cluster_map.level if cluster_map else 0,
             tls=self.requirements.tls,
