@@ -33,8 +33,8 @@ COMPILED_PYTHON := "$(CURDIR)/$(COMPILED)/venv/bin/python"
 RUN_COMPILED := cd $(COMPILED) && $(COMPILED_PYTHON) -m
 SOURCES := $(shell find cluster kvstore -name '*.py')
 
-# The earlier release that current nodes must work with, as a commit of this repository: 0.15.0.
-RELEASE := ad4bfe4e
+# The earlier release that current nodes must work with, as a commit of this repository: 0.16.0.
+RELEASE := ca066a17
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := "$(CURDIR)/$(RELEASED)/venv/bin/python"
 # A release that current nodes and clients must refuse: 0.9.0.
@@ -223,7 +223,7 @@ build/released-%/.ready: $(VENV)/pyvenv.cfg
 	@git cat-file -e $* || { echo "commit $* is missing: git fetch --unshallow" >&2; exit 2; }
 	rm -rf $(@D) && mkdir -p $(@D)/source
 	git archive $* | tar -x -C $(@D)/source
-	for python in python3.11 /usr/bin/python3.11 $(BIN)/python; do \
+	for python in $(if $(filter-out $(RELEASE),$*),python3.11 /usr/bin/python3.11) $(BIN)/python; do \
 		$$python -m venv --clear $(@D)/venv 2>/dev/null && break; done
 	$(@D)/venv/bin/python -m pip install --quiet --constraint constraints.txt $(@D)/source
 	@touch $@
@@ -268,7 +268,7 @@ test-arm64: build/arm64/.ready ### Form one cluster of x86-64 nodes and of ARM64
 test-kubernetes: $(READY_DEV) ### Run the Helm chart in Kubernetes while a client writes (25 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
 	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" -a -n "$(RELEASED_IMAGE)" || { echo "name a \
 	context of kubectl, two images of this checkout, and one of commit $(RELEASE): make $@ \
-	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.15.0" >&2; exit 2; }
+	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.16.0" >&2; exit 2; }
 	KUBERNETES_TEST_CONTEXT=$(CONTEXT) KUBERNETES_TEST_IMAGE=$(IMAGE) KUBERNETES_TEST_NEXT_IMAGE=$(NEXT_IMAGE) \
 		KUBERNETES_TEST_RELEASE=$(RELEASE) KUBERNETES_TEST_RELEASED_IMAGE=$(RELEASED_IMAGE) \
 		$(BIN)/python -m pytest tests/kubernetes -m chaos -s -vv --durations=0

@@ -9,10 +9,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvstore.client.base import ClientBase
-from kvstore.client.dispatch.levels import require_level
 from kvstore.client.values import V
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of
-from kvstore.cluster.levels import FEATURES_0_16
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import as_bytes
@@ -67,8 +65,6 @@ class AsyncAdmin(ClientBase[V]):
         from kvstore.client.admin.hot_keys import fetch_hot_keys  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
-        if by == "scans":
-            await require_level(dispatcher, deadline_s, FEATURES_0_16, "ranking by scans")
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
         cluster_map = dispatcher.cluster.map
         return await fetch_hot_keys(
@@ -86,7 +82,6 @@ class AsyncAdmin(ClientBase[V]):
         from kvstore.client.admin.callers import fetch_callers  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
-        await require_level(dispatcher, deadline_s, FEATURES_0_16, "listing callers")
         cluster = dispatcher.cluster
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
         return await fetch_callers(cluster.connections, cluster.map, limit, remaining_s)

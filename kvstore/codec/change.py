@@ -33,7 +33,7 @@ from enum import IntEnum, unique
 from struct import Struct, error
 from typing import Final, assert_never
 
-from kvstore.cluster.levels import BASE_LEVEL, FEATURES_0_16
+from kvstore.cluster.levels import BASE_LEVEL
 from kvstore.codec.byteslist import CodecError
 
 INTEGER_MIN: Final = -(1 << 63)
@@ -100,11 +100,7 @@ ACTIONS: Final[dict[Action, ActionRules]] = {
         reveals_value=False, frees_space=False, rewrites_value=True, is_relative=False
     ),
     Action.BOUNDED_INCREMENT: ActionRules(
-        reveals_value=True,
-        frees_space=False,
-        rewrites_value=False,
-        is_relative=True,
-        level=FEATURES_0_16,
+        reveals_value=True, frees_space=False, rewrites_value=False, is_relative=True
     ),
 }
 """The rules of each action. A change whose action has no row here does not decode."""

@@ -58,9 +58,11 @@ class Release:
             archive.extractall(folder)
 
     @contextmanager
-    def cluster_without(self, folder: Path, *lost: str) -> Iterator[LocalCluster]:
+    def cluster_without(
+        self, folder: Path, *lost: str, name: str = "cluster"
+    ) -> Iterator[LocalCluster]:
         """Like `cluster`, but does not start the `lost` nodes, and does not wait for the others."""
-        self.unpack("cluster", folder)
+        self.unpack(name, folder)
         with ports_reserved():
             cluster = LocalCluster.attach(folder / "c")
             try:
@@ -100,9 +102,10 @@ V0_12: Final = Release("0.12.0", "32e0b97a", level=8)
 V0_13: Final = Release("0.13.0", "728fc633", level=8)
 V0_14: Final = Release("0.14.0", "6ba6cf8c", level=8)
 V0_15: Final = Release("0.15.0", "ad4bfe4e", level=8)
+V0_16: Final = Release("0.16.0", "ca066a17", level=9)
 RELEASES: Final = (
     *(V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7),
-    *(V0_8, V0_9, V0_10, V0_11, V0_12, V0_13, V0_14, V0_15),
+    *(V0_8, V0_9, V0_10, V0_11, V0_12, V0_13, V0_14, V0_15, V0_16),
 )
 
 RELEASE: Final = {each.commit: each for each in RELEASES}[

@@ -1,8 +1,8 @@
 """Applies logs with whichever release is installed, and prints digests of results and state.
 
 `logs.json.xz` in the folder of a release is what this program printed with it, for logs that
-tests/storage/apply/test_model.py drew, and since 0.8.0 for that of large_log.py. It reads the logs
-as JSON: lists of commands in hex.
+tests/storage/apply/test_model.py drew, and since 0.8.0 for that of large_log.py. Since 0.16.0,
+some logs end with DROP_EXTRAS and retries. It reads the logs as JSON: lists of commands in hex.
 
 In 0.10.0 and earlier, `apply_batch` was called `apply_round`.
 """

@@ -16,12 +16,6 @@ from tests.compat.released import RELEASED
 
 FAILS, PRINTS_MORE = "fails", "prints more"
 REASONS = {
-    ("delete-range --prefix old/ --start ''", FAILS): "an unset variable would widen the range",
-    ("delete-range --prefix old/ --end x", FAILS): "such a bound selects all keys or none",
-    ("put app/empty -", FAILS): "a producer that has failed would empty the key",
-    ("""txn --then 'put app/json ["a"]'""", FAILS): "the JSON would lose its quotes",
-    ("lock app/job true --ttl", FAILS): "the program would lose an option that may be its own",
-    ("restore nightly.backup --missing-in", FAILS): "a merge revived deleted keys",
     ("undo", PRINTS_MORE): "in every release, its advice depends on the times of the writes",
 }
 """Why a line with this beginning may now fail, or print more lines to standard error."""

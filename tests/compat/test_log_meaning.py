@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import lzma
 
+from kvstore.codec.change import Action, action_of
+from kvstore.codec.command import OperationKind, decode_command
 from kvstore.server.storage.apply.stored_records import StoredRecords
 from tests.compat.large_log import KEYS
 from tests.compat.released import RELEASES, V0_2, Release, for_releases_since
@@ -26,6 +28,15 @@ def test_replaying_logs_matches_a_release_and_continues_where_that_release_crash
         found = list(digests(each["log"]))
         assert found[: len(each["digests"])] == each["digests"]
         assert len(found) == len(each["log"])
+
+
+def test_the_last_recorded_logs_have_bounded_increments_and_drop_extras():
+    log = [entry for each in logs_of(RELEASES[-1]) for entry in each["log"]]
+    commands = [decode_command(bytes.fromhex(entry)) for entry in log]
+    found = [pair for each in commands for pair in zip(each.kinds, each.arguments, strict=True)]
+    assert OperationKind.DROP_EXTRAS in {kind for kind, _ in found}
+    actions = {action_of(argument) for kind, argument in found if kind == OperationKind.CHANGE}
+    assert actions >= {Action.INCREMENT, Action.BOUNDED_INCREMENT}
 
 
 def test_the_last_recorded_log_reaches_the_truncation_of_large_records(monkeypatch):

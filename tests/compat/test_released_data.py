@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from hashlib import sha256
@@ -13,9 +14,18 @@ import pytest
 from redis import Redis
 
 from kvstore import Client, LocalCluster, Put, ScrubVerdict
+from kvstore.cluster.errors import LEFT_BEHIND
 from kvstore.cluster.levels import BASE_LEVEL, LEVEL
 from tests.compat import released
-from tests.compat.released import V0_2, V0_3, V0_4, Release, for_each_release, for_releases_since
+from tests.compat.released import (
+    V0_2,
+    V0_3,
+    V0_4,
+    V0_16,
+    Release,
+    for_each_release,
+    for_releases_since,
+)
 from tests.conftest import Command
 from tests.redis.processes import gateway
 from tests.support.waiting import block_until
@@ -45,6 +55,13 @@ def _assert_serves_all_data_and_features(kv: Client, release: Release) -> None:
         kv.transaction(then=[Put(f"{{{tag}}}new", "x") for tag in "abcdef"])
         assert next(changes).value == b"x"
         assert before.get("{a}new") is None
+
+
+def _assert_a_ttl_has_run_on_since_the_recording(kv: Client, release: Release) -> None:
+    session = release.read("more")["long_session"]
+    elapsed_s = time.time() - session["written_s"]
+    if elapsed_s > 100:  # otherwise this machine's clock is behind the recording
+        assert session["ttl_s"] - kv.ttl("session/long") == pytest.approx(elapsed_s, abs=100)
 
 
 @for_each_release
@@ -80,10 +97,26 @@ def test_a_cluster_stored_by_a_release_serves_all_its_data(
         assert _records(kv) == release.records()
         assert kv.get("after-n3") == b"n3 lacks this"
         assert kv.get("session/short") is None
+        if release.level >= V0_16.level:
+            _assert_a_ttl_has_run_on_since_the_recording(kv, release)
         block_until(lambda: _no_replica_lags(kv))
         block_until(lambda: kv.status().level == LEVEL)
         kv.put("after-n3", "n3 has this")
         assert kv.get("after-n3") == b"n3 has this"
+
+
+@for_releases_since(V0_16, having="left_behind.tar.xz")
+def test_a_recovery_keeps_the_write_of_a_node_that_a_release_has_left_behind(
+    release: Release, tmp_path: Path, command: Command
+) -> None:
+    """The volumes of n2 and n3 were rolled back to the value "old", and served before n1 came."""
+    with release.cluster_without(tmp_path, name="left_behind") as cluster:
+        at = ("--endpoints", cluster.endpoints)
+        block_until(lambda: LEFT_BEHIND.encode() in command("status", *at).out)
+        recovered = command("recover", "--rolled-back", "--yes", "--timeout", "30", *at)
+        assert recovered.code == 0, recovered.err
+        with Client(cluster.endpoints, timeout_s=30) as kv:
+            assert kv.get("key") == b"new"
 
 
 @for_releases_since(V0_2)

@@ -10,8 +10,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from kvstore import Client, LocalCluster, ReadOnly
+from kvstore.datatools.mirror.state import decode_state
 from tests.cli.from_redis.servers import Server, redis_server
-from tests.compat.released import V0_15, Release, for_releases_since
+from tests.compat.released import V0_15, V0_16, Release, for_releases_since
 from tests.conftest import Command
 from tests.support.waiting import block_until
 from tests.support.warm_commands import start_command
@@ -21,10 +22,18 @@ pytestmark = [pytest.mark.process, pytest.mark.usefixtures("cold_nodes")]
 
 @for_releases_since(V0_15, having="mirror.tar.xz")
 def test_a_mirror_continues_from_the_position_that_a_release_has_saved(
-    release: Release, tmp_path: Path
+    release: Release, tmp_path: Path, command: Command
 ) -> None:
     """The mirror ran with --read-only. After its stop, the source changed order/1 and deleted
-    order/2."""
+    order/2. Since 0.16.0, it also removed the user bob and added eve, and the standby has a user
+    operator of its own."""
+    has_users = release.level >= V0_16.level
+
+    def users_of(cluster: LocalCluster) -> dict[str, list[str]]:
+        at = "--endpoints", cluster.endpoints, "--timeout", "30", "--output", "json"
+        users = json.loads(command("user", "list", *at).out)["users"]
+        return {user["user"]: user["roles"] for user in users}
+
     with (
         release.cluster(tmp_path, "mirror") as source,
         LocalCluster(data_dir=tmp_path / "standby") as standby,
@@ -32,6 +41,9 @@ def test_a_mirror_continues_from_the_position_that_a_release_has_saved(
         Client(standby.endpoints, timeout_s=30) as copy,
     ):
         assert [copy.get(f"order/{n}") for n in range(3)] == [b"followed", b"copied", b"copied"]
+        if has_users:
+            assert users_of(standby) == {"ada": ["app"], "bob": ["app"], "operator": []}
+            assert decode_state(copy.get(".kvstore-mirror")).position.watermarks.keys() == {1}
         untouched = copy.get_record("order/3")
         clusters = "--endpoints", source.endpoints, "--to", standby.endpoints
         words = "mirror", *clusters, "--read-only", "--timeout", "60", "--output", "json"
@@ -40,6 +52,9 @@ def test_a_mirror_continues_from_the_position_that_a_release_has_saved(
                 assert any(json.loads(line)["lag_s"] is not None for line in mirror.stdout)
                 kv.put("order/new", "later")
                 block_until(lambda: copy.exists("order/new"))
+                if has_users:  # only the saved state tells bob from the standby's own user
+                    followed = {"ada": ["app"], "eve": [], "operator": []}
+                    block_until(lambda: users_of(standby) == followed)
             finally:
                 mirror.kill()
             assert b"comparing all keys" not in mirror.stderr.read()

@@ -219,7 +219,7 @@ class Releases:
             write_watermarks(node.files, LOG, saved)
 
 
-def test_an_outage_under_the_previous_release_is_not_skipped_later(stage, monkeypatch):
+def test_an_outage_under_an_older_release_is_not_skipped_later(stage, monkeypatch):
     releases, nodes = Releases(monkeypatch), stage.cluster.nodes
     Keys(stage)
     for down_s in (HOUR_S, 1):

@@ -16,14 +16,12 @@ from operator import add
 from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
-from kvstore.client.dispatch.levels import require_level
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.rights import fetch_rights
 from kvstore.client.scan.range_ops import COUNTED_AT_ONCE, COUNTED_KEYS_MAX, CountProgress
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan_part import LivePageSource, discard
 from kvstore.cluster.ids import PartitionId
-from kvstore.cluster.levels import FEATURES_0_16
 from kvstore.codec.scan import Page, Scan, prefix_end, unpack_sizes
 
 REDIS_PAGES: Final = b"/\xff\xff"
@@ -149,7 +147,6 @@ async def measure(
 ) -> Sizes:
     """Implements `sizes`. The results omit the first `hidden` bytes of each key."""
     dispatcher, deadline_s = await core.begin(timeout_s)
-    await require_level(dispatcher, deadline_s, FEATURES_0_16, "measuring sizes")
     whole = key_range.start, key_range.end
     # If no part is readable, the nodes refuse the whole range.
     readable = (await fetch_rights(core, timeout_s)).reads.within(whole) or [whole]

@@ -148,8 +148,6 @@ class SnapshotChunk:
     """CRC32C of `data`."""
     state_hash: int | None = None
     """XXH3 of the whole stream, on its last chunk only."""
-    is_resumable: bool = False
-    """Whether the sender asks for inventories of the records that the receiver already has."""
 
     @property
     def request(self) -> SnapshotRequest:

@@ -7,7 +7,7 @@ the prefix removed. It may be split into chunks at any byte.
 record    u32 key length | u32 value length | key | value                        little-endian
 ```
 
-A *resumable* stream leaves out the records that the receiver still has from an earlier stream.
+A stream leaves out the records that the receiver still has from an earlier stream.
 Its first chunk is empty. The receiver responds with an *inventory*: the hashes of its first
 records, and the last key of the range that they cover. The sender compares that range with its
 own state. It sends the records that the inventory lacks. Then it sends a *range end*, which

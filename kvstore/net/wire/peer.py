@@ -323,7 +323,7 @@ def _encode_snapshot_chunk(add: _Add, group: GroupId, message: SnapshotChunk) ->
         chunk_crc=message.checksum,
         flag=message.state_hash is not None,
         state_hash=message.state_hash or 0,
-        flag2=message.is_resumable,
+        flag2=True,  # a receiver of 0.16.0 resumes only such a stream
     )
 
 
@@ -338,7 +338,6 @@ def _decode_snapshot_chunk(sender: MemberId, to: MemberId, message: pb.Message) 
         message.chunk,
         message.chunk_crc,
         message.state_hash if message.flag else None,
-        message.flag2,
     )
 
 

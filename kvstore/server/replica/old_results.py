@@ -17,8 +17,7 @@ from typing import Final
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index
-from kvstore.cluster.levels import BASE_LEVEL
-from kvstore.codec.command import OPERATIONS, OperationKind, encode_command
+from kvstore.codec.command import OperationKind, encode_command
 from kvstore.server.replica.context import HostContext
 from kvstore.server.replica.part import HostPart
 from kvstore.server.replica.replica import Replica
@@ -65,13 +64,12 @@ class IdleResultCleaner(HostPart):
                 self._drop(replicas[group], through)
 
     def _drop(self, replica: Replica, through: Index) -> None:
-        state, cluster_map = replica.state, self._shared.stores.meta.map
-        kind = OperationKind.DROP_EXTRAS if self._any_size else OperationKind.DROP_RESULTS
-        level = max(BASE_LEVEL, 0 if cluster_map is None else cluster_map.level)
-        if state is None or not replica.is_leader or level < OPERATIONS[kind].level:
+        state = replica.state
+        if state is None or not replica.is_leader:
             return
         if not state.sessions.has_results_to_drop(through, any_size=self._any_size):
             return
+        kind = OperationKind.DROP_EXTRAS if self._any_size else OperationKind.DROP_RESULTS
         command = encode_command(bytes((kind,)), [b""], [through.to_bytes(8, "little")])
         with contextlib.suppress(ProposalRefused):
             self._propose(replica, command)

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from kvstore import AsyncClient, Client, Touch, Unavailable
+from kvstore.client.dispatch.levels import require_level
 from kvstore.cluster.levels import BASE_LEVEL, LEVEL
 from kvstore.codec.change import ACTIONS, Action
 
@@ -63,19 +64,29 @@ def test_a_blocking_transaction_waits_for_the_level_too(background, touch_is_new
 async def test_a_client_refuses_a_cluster_below_the_base_level_and_says_what_to_do(cluster):
     cluster.level = BASE_LEVEL - 1
     async with AsyncClient(cluster.endpoints) as kv:
-        with pytest.raises(Unavailable, match=r"level 7, and this client needs 8: upgrade the"):
+        with pytest.raises(Unavailable, match=r"level 8, and this client needs 9: upgrade the"):
             await kv.put("k", "v", timeout_s=0.5)
         assert cluster.calls == 0
         cluster.level = BASE_LEVEL
         await kv.put("k", "v")
 
 
-async def test_a_call_waits_for_a_level_that_is_about_to_rise(cluster):
+async def test_a_call_waits_for_a_level_that_is_about_to_rise(
+    kv, cluster, touch_is_new, monkeypatch
+):
     """A new cluster is founded at the base level."""
-    cluster.level = BASE_LEVEL
-    async with AsyncClient(cluster.endpoints) as kv:
-        await kv.put("k", "1")
-        debit = asyncio.create_task(kv.increment("k", -1, min=0))
-        assert not (await asyncio.wait([debit], timeout=0.2))[0]
-        cluster.level, cluster.epoch = LEVEL, cluster.epoch + 1
-        assert await debit == 0
+    monkeypatch.setattr("kvstore.client.dispatch.dispatcher._LEVEL_WAIT_S", 5)
+    await kv.put("k", "v")
+    touch = asyncio.create_task(kv.touch("k", 5))
+    assert not (await asyncio.wait([touch], timeout=0.2))[0]
+    cluster.level, cluster.epoch = NEXT_LEVEL, cluster.epoch + 1
+    assert await touch
+
+
+async def test_a_feature_without_an_action_can_require_a_level(kv, cluster):
+    dispatcher, deadline_s = await kv._core.begin(0.2)
+    with pytest.raises(Unavailable, match=r"painting needs release .* finish the upgrade"):
+        await require_level(dispatcher, deadline_s, NEXT_LEVEL, "painting")
+
+    cluster.level, cluster.epoch = NEXT_LEVEL, cluster.epoch + 1
+    await require_level(*await kv._core.begin(5), NEXT_LEVEL, "painting")

@@ -19,7 +19,7 @@ def sites() -> Iterator[Sites]:
 
 @pytest.fixture
 def without_watermarks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes nodes announce no watermarks to a mirror, like those of the previous release."""
+    """Makes nodes announce no watermarks to a mirror, so that only its other checks remain."""
     monkeypatch.setattr(WatermarkRecorder, "progress", lambda _self: LogProgress((), 0))
 
 

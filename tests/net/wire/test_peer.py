@@ -142,7 +142,6 @@ MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(
         st.binary(max_size=30),
         st.integers(0, (1 << 32) - 1),
         st.none() | st.integers(0, (1 << 64) - 1),
-        FLAG,
     ),
     st.builds(
         SnapshotAck,

@@ -30,6 +30,14 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
     engine.close()
 
 
+def a_reader(engine: Engine, end: bytes = END) -> SnapshotChunkReader:
+    """Returns a reader whose receiver has answered that it has no records."""
+    reader = SnapshotChunkReader(engine.view(PREFIX, end), PREFIX, CHUNK_BYTES, stream=1)
+    assert reader.next() == (b"", None)
+    reader.load_inventory(b"")
+    return reader
+
+
 def read_all(reader: SnapshotChunkReader) -> tuple[dict[bytes, bytes], list[int]]:
     buffer = bytearray()
     found: dict[bytes, bytes] = {}
@@ -54,7 +62,7 @@ def test_a_large_snapshot_is_read_completely_and_consistently_despite_writes(
     put_all(engine, {PREFIX + key: value for key, value in values.items()})
     for group, generation in ((GROUP, 2), (GROUP, 4), (GroupId(6), 9), (GroupId(8), 0)):
         put_all(engine, {replica_prefix(group, generation) + b"k": b"of another"})
-    reader = SnapshotChunkReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)
+    reader = a_reader(engine)
     gc.collect()
     put_all(engine, {PREFIX + key: b"changed" for key in values})
     batch = engine.new_batch()
@@ -69,12 +77,12 @@ def test_a_large_snapshot_is_read_completely_and_consistently_despite_writes(
 
 
 def test_an_empty_snapshot_is_one_empty_chunk(engine: Engine) -> None:
-    assert read_all(SnapshotChunkReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)) == ({}, [0])
+    assert read_all(a_reader(engine)) == ({}, [0])
 
 
 def test_keys_of_another_replica_are_never_sent(engine: Engine) -> None:
     put_all(engine, {PREFIX + b"k": b"v", END + b"k": b"of another"})
-    reader = SnapshotChunkReader(engine.view(PREFIX, END + b"\xff"), PREFIX, CHUNK_BYTES)
+    reader = a_reader(engine, END + b"\xff")
     with pytest.raises(InvariantViolation, match="another's"):
         reader.next()
 
@@ -86,7 +94,7 @@ def test_the_snapshot_hash_does_not_depend_on_how_often_the_data_was_written() -
         items = {PREFIX + b"%d" % number: bytes(number) for number in range(2000)}
         for _ in range(cut):
             put_all(engine, items)
-        reader = SnapshotChunkReader(engine.view(PREFIX, END), PREFIX, CHUNK_BYTES)
+        reader = a_reader(engine)
         while (last := reader.next()[1]) is None:
             pass
         hashes.add(last)

@@ -1,4 +1,4 @@
-"""Whatever a receiver starts with, a resumable stream leaves exactly the sender's records."""
+"""Whatever a receiver starts with, a stream leaves exactly the sender's records."""
 
 from __future__ import annotations
 

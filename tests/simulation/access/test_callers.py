@@ -4,11 +4,10 @@ import asyncio
 
 import pytest
 
-from kvstore import Stale, Unavailable
+from kvstore import Stale
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.security.access import Role
-from tests.simulation.stage import a_stage
 
 APP = Role("app", (b"",), (b"",))
 KEYS = {f"report/{number}": bytes(100) for number in range(300)}
@@ -102,16 +101,6 @@ def test_a_plain_call_counts_once_for_its_caller_and_not_for_the_node_that_forwa
     (caller,) = site.operator.run(site.operator.kv.callers())
     assert caller.user == "app"
     assert (caller.calls, caller.keys, caller.scanned_keys) == (len(calls), 6, 6)
-
-
-@pytest.mark.parametrize(
-    "call", [lambda kv: kv.callers(), lambda kv: kv.hot_keys("scans"), lambda kv: kv.sizes()]
-)
-def test_the_new_calls_say_that_the_upgrade_is_unfinished(call):
-    with a_stage(old_nodes=["n3"]) as stage:
-        program = stage.program()
-        with pytest.raises(Unavailable, match="finish the upgrade"):
-            program.run(call(program.kv))
 
 
 def test_only_an_admin_sees_the_callers_of_other_users(site):

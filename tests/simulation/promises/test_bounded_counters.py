@@ -6,13 +6,11 @@ from random import Random
 
 import pytest
 
-from kvstore import CounterOverflow, Increment, Put, Unavailable
+from kvstore import CounterOverflow, Increment, Put
 from kvstore.client.txn.large import pieces
-from kvstore.cluster.levels import BASE_LEVEL, LEVEL
 from kvstore.codec.change import INTEGER_MAX, INTEGER_MIN
 from kvstore.codec.command import OperationKind
 from kvstore.proof.workloads.mixed.grpc_caller import GrpcCaller
-from tests.simulation.access.site import a_site
 from tests.simulation.stage import a_stage, key_in
 from tests.simulation.test_transaction_races import has_step
 
@@ -148,25 +146,3 @@ def test_a_transfer_changes_nothing_if_either_bound_refuses_it(stage, piece_keys
         assert caller.run(caller.kv.get_many([STOCK, target])) == {}
     caller.run(transfer(-2, 2))
     assert list(caller.run(caller.kv.get_many([STOCK, target])).values()) == [b"-2", b"2"]
-
-
-@pytest.mark.parametrize("trusts_client", [False, True], ids=["client", "node"])
-def test_no_debit_enters_a_log_before_all_nodes_are_upgraded(trusts_client, monkeypatch):
-    """A simulated node of the previous release also fails the run if it is sent the action."""
-    if trusts_client:  # the client leaves the check to the nodes
-        for module in ("async_client", "txn.state"):
-            monkeypatch.setattr(f"kvstore.client.{module}.LEVEL", BASE_LEVEL)
-    with a_site(level=BASE_LEVEL, auth="off") as site:
-        caller = site.program(timeout_s=1)
-        caller.run(caller.kv.put(STOCK, "100"))
-        for node in site.cluster.machines.values():
-            for number, debit in enumerate([alone, *TRANSACTIONS] if trusts_client else WAYS):
-                with pytest.raises(Unavailable, match="bounded increment needs release"):
-                    caller.run(debit(caller.kv, number))
-            node.level = LEVEL
-            node.kill()
-            node.start()
-            site.wait(5)
-        for number, debit in enumerate(WAYS):
-            caller.run(debit(caller.kv, number))
-        assert caller.run(caller.kv.get(STOCK)) == b"%d" % (100 - len(WAYS))

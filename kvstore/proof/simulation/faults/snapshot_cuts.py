@@ -52,7 +52,7 @@ class SnapshotInterrupter:
             if not _is_running(node):
                 continue
             self._count_resumed(node)
-            # The first chunk of a resumable stream is empty.
+            # The first chunk of a stream is empty.
             streams = node.host.parts.receiver.streams
             groups = [group for group, stream in streams.items() if stream.expected > 1]
             if groups and node.name not in self._last and self._random.random() < _INTERRUPT_SHARE:

@@ -133,7 +133,6 @@ class RecoveryService:
             else b"",
             recoveries=lineage_to_wire(cluster_map.recoveries if cluster_map else ()),
             level=self.dependencies.level,
-            can_start_history=True,
             peers=[
                 map_pb2.Node(replica_id=replica, address=address)
                 for replica, address in self.peers().items()

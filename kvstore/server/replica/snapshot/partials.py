@@ -68,7 +68,7 @@ class PartialSnapshots:
         with contextlib.suppress(ResourceExhausted):
             self._delete(group)
 
-    def claim(self, group: GroupId, *, can_resume: bool) -> bool:
+    def claim(self, group: GroupId) -> bool:
         """Lets a new snapshot stream take over the place where a group's snapshot is written.
 
         That place is the next copy (generation) of the group's state. Returns True if it holds
@@ -76,7 +76,7 @@ class PartialSnapshots:
         which may raise ResourceExhausted, and returns False.
         """
         partial = self._kept.get(group)
-        if can_resume and partial is not None and partial.ticks_left > 0:
+        if partial is not None and partial.ticks_left > 0:
             self.forget(group)
             return True
         self._delete(group)

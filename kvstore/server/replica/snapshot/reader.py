@@ -25,18 +25,15 @@ _PAGE_KEYS_MAX: Final = 512
 class SnapshotChunkReader:
     """Reads a Raft snapshot for sending, in chunks: whole records, or pieces of a large record."""
 
-    def __init__(
-        self, view: EngineView, prefix: bytes, chunk_bytes: int, resumable_stream: int | None = None
-    ) -> None:
+    def __init__(self, view: EngineView, prefix: bytes, chunk_bytes: int, stream: int) -> None:
         """Creates a reader for the keys with `prefix` in `view`.
 
-        In a resumable transfer, the receiver lists the records that it already has, and the
-        reader skips them. These lists are called *inventories*. `resumable_stream` is the id of
-        the snapshot stream if the transfer is resumable, and None otherwise.
+        The receiver lists the records that it already has, and the reader skips them. These
+        lists are called *inventories*. `stream` is the id of the snapshot stream.
         """
         self._pages = ViewPages(view, prefix, _PAGE_KEYS_MAX)
         self._chunk_bytes = chunk_bytes
-        self._seed = resumable_stream or 0
+        self._seed = stream
         self._page = b""
         self._page_offset = 0
         """The bytes of the current page that were already returned."""
@@ -45,11 +42,11 @@ class SnapshotChunkReader:
         """The first key after the range of the current inventory."""
         self._unmatched: dict[bytes, None] = {}
         """The hashes in the current inventory that no record has matched yet, as an ordered set."""
-        self._expects_inventory = resumable_stream is not None
+        self._expects_inventory = True
         """Whether the receiver responds to the end of the current page with an inventory."""
         self.needs_inventory = False
         """Whether `load_inventory` must be called before the next chunk is read."""
-        self.is_comparing = resumable_stream is not None
+        self.is_comparing = True
         """Whether the receiver may still have some of the remaining records."""
         self.read_bytes = 0
         """The size of the records read so far, whether or not they were sent."""

@@ -162,7 +162,7 @@ class SnapshotReceiver(HostPart):
         if len(self.streams) >= STREAMS_MAX:
             return None
         generation = load_generation(self._engine, group).number + 1
-        resumes = self.partials.claim(group, can_resume=chunk.is_resumable)
+        resumes = self.partials.claim(group)
         page_bytes = self._shared.stores.snapshot_chunk_bytes
         writer = SnapshotChunkWriter(self._engine, group, generation, chunk.stream, page_bytes)
         stream = self.streams[group] = _IncomingStream(chunk.stream, chunk.request, writer, resumes)

@@ -213,7 +213,6 @@ class SnapshotSender(HostPart):
                 data,
                 checksum(data),
                 state_hash,
-                is_resumable=True,
             )
             stream.window.on_sent()
             stream.sequence += 1

@@ -56,8 +56,8 @@ class SnapshotChunkWriter:
         """Sets `inventory` to the hashes of the first records left by an interrupted transfer.
 
         The sender uses the hashes to skip records that are already here. Call this method for
-        the first chunk of a resumable stream. If it is not called, the copy of the state that
-        is being written must start out empty.
+        the first chunk of a stream. If it is not called, the copy of the state that is being
+        written must start out empty.
         """
         self._build_inventory(self._read_from(self._prefix))
 

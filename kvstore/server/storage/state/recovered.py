@@ -37,7 +37,7 @@ def fast_forward_partition(
     must not be used afterwards.
 
     With `starts_history`, a new history begins at `index`, as if a client had asked for it. Only
-    the `kvstore recover` of older releases asks for that.
+    a stored plan of releases 0.13.0 to 0.15.0 asks for that.
     """
     batch = state.engine.new_batch()
     batch.delete_range(state.history.prefix, state.history.end)
