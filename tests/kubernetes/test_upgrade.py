@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.levels import BASE_LEVEL, LEVEL
 from tests.deploy.chart.rendering import CHART, ROOT
-from tests.kubernetes.namespace import image_values, required, temporary_namespace, until
+from tests.kubernetes.namespace import WAIT, image_values, required, temporary_namespace, until
 from tests.kubernetes.writer import Plan
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
@@ -67,11 +67,13 @@ def test_an_upgrade_and_a_rollback_under_a_memory_quota_lose_no_write(released_c
         release.roll_back(replicaCount=3)
         assert "kvstore-3 " not in release.kvstore("nodes")
 
-        # The feature level has risen, so the old release refuses the data of the first pod it gets.
-        release.shell("helm rollback kvstore 1")
-        until(lambda: last_exit_code(release, "kvstore-2") == 2, "the old release has refused")
-        release.check_writes()
-        release.roll_back()
+        if LEVEL == BASE_LEVEL:
+            release.shell(f"helm rollback kvstore 1 --wait {WAIT}")
+        else:  # the old release refuses the data of the first pod that it gets
+            release.shell("helm rollback kvstore 1")
+            until(lambda: last_exit_code(release, "kvstore-2") == 2, "the old release has refused")
+            release.check_writes()
+            release.roll_back()
         release.wait_for_rollout()
         release.check_writes()
 
