@@ -17,6 +17,7 @@ from kvstore.client.dispatch.traced import (
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import IsSuspected
 from kvstore.errors import InvalidArgument, KVStoreError, ValueTooLarge
+from kvstore.installing import install_command
 from kvstore.operations.operation import WRITE_TYPES, Write, method_name
 
 _TRACED_METHODS: Final = (
@@ -47,7 +48,7 @@ class ClientTraces:
             from opentelemetry import trace  # noqa: PLC0415 - an optional dependency
         except ImportError as problem:
             raise ImportError(
-                "ClientTraces needs OpenTelemetry: pip install opentelemetry-sdk"
+                f"ClientTraces needs OpenTelemetry: {install_command('opentelemetry-sdk')}"
             ) from problem
         self._api: Any = trace
         self._tracer = trace.get_tracer("kvstore", tracer_provider=tracer_provider)

@@ -11,9 +11,11 @@ Nothing here has any effect once rocksdict can be imported.
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import json
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -30,6 +32,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import ConfigurationError
+from kvstore.installing import find_uv, install_command, installer_for, is_pip, needs_ensurepip
 
 if TYPE_CHECKING:
     from packaging.requirements import Requirement
@@ -45,10 +48,7 @@ _BYTECODE: Final = "bytecode"
 _UNUSED_S_MAX: Final = 30 * 24 * 3600
 _STEP_S_MAX: Final = 20 * 60
 _REASON_LENGTH_MAX: Final = 400
-_NOT_FOR_INSTALLERS: Final = (
-    *("PYTHON", "PIP_TARGET", "PIP_PREFIX", "PIP_ROOT", "PIP_USER"),
-    *("PIP_REQUIRE_HASHES", "UV_REQUIRE_HASHES"),
-)
+_NOT_FOR_INSTALLERS: Final = ("PYTHON", "PIP_TARGET", "PIP_PREFIX", "PIP_ROOT", "PIP_USER")
 """Prefixes of the variables that describe the caller's own environment."""
 
 _LOAD: Final = (
@@ -64,11 +64,19 @@ _IMPORT_NODE: Final = (
     f"{_LOAD} import kvstore.cli.run, kvstore.cli.process.serve, kvstore.server.node.process,"
     " kvstore.server.storage.engine.read_only"
 )
-_PRINT_VERSIONS: Final = """
-import importlib.metadata as m, json, sys
-assert sys.version_info >= (3, 14), f"it is Python {sys.version.split()[0]}"
-print(json.dumps({name: d.version for name in sys.argv[1:] for d in m.distributions(name=name)}))
+_PRINT_VERSIONS: Final = f"""
+import csv, importlib.metadata as m, json, os, sys
+assert sys.version.startswith("{_VERSION}."), "it is Python " + sys.version.split()[0]
+assert sys.prefix != sys.base_prefix or any(m.distributions(name="rocksdict")), "it lacks rocksdict"
+def is_whole(package):
+    folder = package.locate_file("")
+    files = [row[0] for row in csv.reader((package.read_text("RECORD") or "").splitlines())]
+    code = [f for f in files if f.endswith((".py", ".so")) and not f.startswith(("..", "bin/"))]
+    return sys.argv[1] == "named" or all(os.path.exists(f"{{folder}}/{{each}}") for each in code)
+found = [(name, next(m.distributions(name=name), None)) for name in sys.argv[2:]]
+print(json.dumps({{n: p.version for n, p in found if p and is_whole(p)}}))
 """
+"""Prints the versions of packages. In a cache, a cleaner may have deleted some of their files."""
 _PRINT_BASE: Final = f"""
 import os, sys
 assert sys.version.startswith("{_VERSION}.") and not sys.abiflags
@@ -100,10 +108,10 @@ def prepare_nodes(wheels: Path | None = None) -> str:
         return python
     root = _writable_cache()
     with _locked(root) as lock:
-        if not _find_ready():  # another process may have installed it meanwhile
-            _delete_unused(root)
-            _Installation(root / _environment_name(), wheels, lock).run()
-    return _find_ready() or str(root / _environment_name() / "bin/python")
+        if python := _find_ready():  # another process has installed it meanwhile
+            return python
+        _delete_unused(root)
+        return _Installation(root / _environment_name(), wheels, lock).run()
 
 
 def node_command() -> list[str]:
@@ -144,10 +152,10 @@ def _find_ready() -> str | None:
         folder = root / _environment_name()
         python = str(folder / "bin/python")
         with suppress(_StepFailed):
-            if (folder / _READY).exists() and not _missing_packages(python, _requirements()):
+            if (folder / _READY).exists() and not _missing_packages(python):
                 with suppress(OSError):  # a read-only cache still serves
                     (folder / _READY).touch()
-                    _delete_orphaned_bytecode(folder / _BYTECODE)
+                    _renew_bytecode(folder / _BYTECODE)
                 return python
     return None
 
@@ -156,26 +164,27 @@ def _check_named(named: str) -> str:
     instead = f"or run `unset {VARIABLE}`, so that kvstore installs what nodes need"
     python = os.path.abspath(shutil.which(os.path.expanduser(named)) or named)
     try:
-        missing = _missing_packages(python, _requirements_of(""))
+        missing = _missing_packages(python, is_named=True)
     except _StepFailed as problem:
         raise ConfigurationError(
             f"{VARIABLE} names {named}, which cannot run nodes ({problem}): name the interpreter of"
             f" an environment with Python {_VERSION} and kvstore's dependencies, {instead}"
         ) from None
     if missing:
-        install = shlex.join([*_installer_for(python), *missing])
         raise ConfigurationError(
-            f"{VARIABLE} names {named}, which lacks packages that nodes need. If that is an"
-            f" environment of Python {_VERSION}, run `{install}`. Otherwise name one, {instead}"
+            f"{VARIABLE} names {named}, which lacks packages that nodes need: run"
+            f" `{install_command(*missing, python=python)}`, {instead}"
         )
     return python
 
 
-def _missing_packages(python: str, requirements: Sequence[Requirement]) -> list[str]:
-    """Returns the `requirements` that `python` does not meet. Raises _StepFailed."""
+def _missing_packages(python: str, *, is_named: bool = False) -> list[str]:
+    """Returns the nodes' requirements that `python` does not meet. Raises _StepFailed."""
     if python in _checked and os.path.exists(python):
         return []
-    printed = _run(python, "-I", "-c", _PRINT_VERSIONS, *(each.name for each in requirements))
+    requirements = _requirements_of("") if is_named else _requirements()
+    names = [each.name for each in requirements]
+    printed = _run(python, "-I", "-c", _PRINT_VERSIONS, "named" if is_named else "cached", *names)
     try:
         versions = json.loads(printed)
     except ValueError:
@@ -210,7 +219,7 @@ def _requirements_of(extra: str) -> Sequence[Requirement]:
     try:
         declared = map(Requirement, requires("kvstore") or ())
     except PackageNotFoundError:
-        install = shlex.join([*_installer_for(sys.executable), "--editable", str(_PACKAGE.parent)])
+        install = install_command("--editable", str(_PACKAGE.parent))
         raise ConfigurationError(
             f"{_WHY}, and kvstore knows their packages only if it is installed: run `{install}`"
         ) from None
@@ -259,6 +268,7 @@ def _writable_cache() -> Path:
                 root.mkdir(0o700, parents=True, exist_ok=True)
         if _is_private(root) and os.access(root, os.W_OK):
             return root
+        _say(f"{root} cannot be used, because it is read-only, or not this user's alone")
     raise ConfigurationError(
         f"{_WHY}, and their packages need a folder that only you can write to, which is not so for"
         f" {' or '.join(map(str, _cache_folders()))}: name another with"
@@ -300,10 +310,16 @@ def _delete(environment: Path) -> None:
     shutil.rmtree(environment, ignore_errors=True)
 
 
-def _delete_orphaned_bytecode(bytecode: Path) -> None:
-    """When a new installation arrives, deletes the bytecode of those that no longer exist."""
-    if (bytecode / _PACKAGE.relative_to("/")).exists():
+def _renew_bytecode(bytecode: Path) -> None:
+    """If this installation is new, deletes the bytecode of its predecessor, and of those that no
+    longer exist. Python's own check would miss a change that keeps a file's size and time."""
+    own = bytecode / _PACKAGE.relative_to("/")
+    stamp = own / f"installed-{(_PACKAGE / '__init__.py').stat().st_ctime_ns}"
+    if stamp.exists():
         return
+    shutil.rmtree(own, ignore_errors=True)
+    own.mkdir(parents=True, exist_ok=True)
+    stamp.touch()
     for parent, names, _files in bytecode.walk():
         for name in names:
             if not Path("/", parent.relative_to(bytecode), name).exists():
@@ -319,8 +335,8 @@ class _Installation:
         self._source = [] if wheels is None else ["--no-index", f"--find-links={wheels.absolute()}"]
         self._lock = lock
 
-    def run(self) -> None:
-        """Installs, and marks the folder as ready. Deletes it after an error or Ctrl-C."""
+    def run(self) -> str:
+        """Installs, and returns the interpreter. Deletes the folder after an error or Ctrl-C."""
         names = ", ".join(dict.fromkeys(each.name for each in _requirements()))
         _say(f"{_WHY}. Installing their packages once, in {self._folder}: {names}")
         _delete(self._folder)
@@ -332,6 +348,7 @@ class _Installation:
         except BaseException:
             _delete(self._folder)
             raise
+        return self._python
 
     def _create_environment(self) -> None:
         try:
@@ -344,11 +361,11 @@ class _Installation:
             ) from None
 
     def _python_from_uv(self) -> str:
-        if not (uv := _find_uv()):
+        if not (uv := find_uv()):
             _say(f"installing uv in {self._folder}, to get Python {_VERSION}")
             tools = self._folder / "uv"
             self._run(sys.executable, "-m", "venv", "--without-pip", str(tools))
-            self._install(tools, "uv")
+            self._install(tools, tools, "uv")
             uv = str(tools / "bin/uv")
         with suppress(_StepFailed):
             return self._run(uv, "python", "find", "--no-project", "--system", f"{_VERSION}+gil")
@@ -360,36 +377,46 @@ class _Installation:
     def _install_packages(self) -> None:
         wanted = list(map(str, _requirements()))
         try:
-            self._install(self._folder, *wanted)
-            (self._folder / _BYTECODE).mkdir()
+            target = self._folder / f"lib/python{_VERSION}/site-packages"
+            self._install(self._folder, target, *wanted)
+            if _missing_packages(self._python):  # uv has applied the overrides of a project
+                self._install(self._folder, target, *wanted, cwd="/")
+            if missing := _missing_packages(self._python):
+                raise _StepFailed(f"the installer's settings keep it from {', '.join(missing)}")
+            _renew_bytecode(self._folder / _BYTECODE)
             # This proves the result, and compiles what a node imports.
             self._run(*_command(self._python, _IMPORT_NODE))
         except _StepFailed as problem:
             download = f"download --python-version {_VERSION} --only-binary :all: --dest wheels"
             raise ConfigurationError(
                 f"the nodes' packages for Python {_VERSION} could not be installed ({problem})."
-                f" Once the package index can be reached, run `{_prepare_command()}`. Or run"
+                " Check the connection to the package index, and the settings of pip or uv, and"
+                f" run `{_prepare_command()}`. Or run"
                 f" `python3 -m pip {download} {shlex.join(wanted)}` on a similar machine that"
-                " reaches it, copy the folder wheels here, and run"
+                " reaches an index, copy the folder wheels here, and run"
                 f" `{_prepare_command()} --wheels wheels`"
             ) from None
 
-    def _install(self, environment: Path, *wanted: str) -> None:
+    def _install(
+        self, environment: Path, target: Path, *wanted: str, cwd: str | None = None
+    ) -> None:
         python = str(environment / "bin/python")
         with suppress(FileNotFoundError):  # it may name a private index
             shutil.copy(Path(sys.prefix, "pip.conf"), environment)
-        installer = _installer_for(python)
-        if installer[0] == python:
+        installer = installer_for(python)
+        if needs_ensurepip(installer):
             self._run(python, "-m", "ensurepip")
-        # pip would read `user = true` from its settings. uv knows neither of these options.
-        of_pip = ["--no-user", "--no-input"] if installer[1] == "-m" else []
-        self._run(
-            *installer, *of_pip, "--no-compile", "--only-binary=:all:", *self._source, *wanted
-        )
+        # These options override the user's settings, which are meant for another environment.
+        options = [f"--target={target}", "--only-binary=:all:"]
+        if is_pip(installer):
+            options += ["--no-user", "--no-input", "--no-compile"]
+        else:
+            options += [f"--python-version={_VERSION}", "--no-require-hashes"]
+        self._run(*installer, *options, *self._source, *wanted, cwd=cwd)
 
-    def _run(self, *command: str) -> str:
+    def _run(self, *command: str, cwd: str | None = None) -> str:
         # If this process is killed, the program keeps the lock until it has stopped writing.
-        return _run(*command, lock=self._lock)
+        return _run(*command, lock=self._lock, cwd=cwd)
 
 
 def _python_in_path() -> str | None:
@@ -399,27 +426,6 @@ def _python_in_path() -> str | None:
             with suppress(_StepFailed):
                 return _run(os.path.join(folder, name), "-I", "-c", _PRINT_BASE)
     return None
-
-
-def _find_uv() -> str | None:
-    beside_python = str(Path(sys.executable).with_name("uv"))
-    return next(filter(None, map(shutil.which, (os.getenv("UV", ""), "uv", beside_python))), None)
-
-
-def _installer_for(python: str) -> list[str]:
-    """Returns a command that installs packages for `python`.
-
-    Prefers the tool that has installed kvstore, because its settings name the user's index.
-    """
-    from importlib.metadata import distributions  # noqa: PLC0415 - slow to import
-
-    has_pip = find_spec("pip") is not None
-    is_by_uv = any(each.read_text("INSTALLER") == "uv" for each in distributions(name="kvstore"))
-    if (is_by_uv or not has_pip) and (uv := _find_uv()):
-        return [uv, "pip", "install", "--python", python]
-    if has_pip:
-        return [sys.executable, "-m", "pip", "--python", python, "install"]
-    return [python, "-m", "pip", "install"]
 
 
 def _advice_for_python() -> str:
@@ -439,18 +445,21 @@ def _advice_for_python() -> str:
     }
     sudo = {"dnf": "sudo " if os.geteuid() else ""}
     usable = [f"`{sudo.get(name, '')}{name} {ways[name]}`" for name in ways if shutil.which(name)]
-    other = " or ".join(usable[:2]) or f"`{prepare}` after you have put python{_VERSION} in PATH"
-    return f"Once uv can reach its downloads, run `{prepare}`. Or run {other}"
+    other = " or ".join(usable[:2])
+    instead = f"run {other}" if other else f"install python{_VERSION} with a package manager first"
+    return f"With a connection to the package index and to GitHub, run `{prepare}`. Or {instead}"
 
 
-def _run(*command: str, lock: int | None = None) -> str:
+def _run(*command: str, lock: int | None = None, cwd: str | None = None) -> str:
     """Returns the output of `command`. Raises _StepFailed. Leaves none of its processes behind."""
     variables = {k: v for k, v in os.environ.items() if not k.startswith(_NOT_FOR_INSTALLERS)}
+    variables |= {"PIP_REQUIRE_HASHES": "0", "UV_REQUIRE_HASHES": "0"}
     if not os.access(_cache_folders()[0], os.W_OK):
         variables["UV_NO_CACHE"] = "1"  # unlike pip, uv fails if its cache is read-only
     try:
         process = subprocess.Popen(  # noqa: S603 - interpreters and installers
             command,
+            cwd=cwd,
             env=variables,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -461,6 +470,8 @@ def _run(*command: str, lock: int | None = None) -> str:
             start_new_session=True,
         )
     except OSError as problem:
+        if problem.errno not in (errno.ENOENT, errno.ENOTDIR, errno.EACCES, errno.ENOEXEC):
+            raise  # this says nothing about the program
         raise _StepFailed(problem.strerror) from None
     with process:
         try:
@@ -478,11 +489,17 @@ def _run(*command: str, lock: int | None = None) -> str:
 
 def _reason(errors: str) -> str:
     """Returns the lines of a program's error output that say why it has failed."""
-    lines = [line.strip() for line in errors.splitlines() if line.strip()]
+    without_logins = re.sub(r"://\S*@", "://", errors)
+    lines = [line.strip() for line in without_logins.splitlines() if line.strip()]
     if "Traceback (most recent call last):" in lines:
         return lines[-1].removeprefix("AssertionError: ")
+    if any(line.startswith("WARNING: Retrying") for line in lines[-3:]):
+        return "pip cannot connect to its index"  # its error would claim that no version matches
     starts = [at for at, line in enumerate(lines) if line.lower().startswith(("error", "×"))]
-    return textwrap.shorten(" ".join(lines[max(starts, default=-1) :]), _REASON_LENGTH_MAX)
+    said = lines[max(starts, default=-1) :]
+    if len(" ".join(said)) > _REASON_LENGTH_MAX:
+        said = [said[0], said[-1]]  # uv names the first cause last
+    return textwrap.shorten(" ".join(dict.fromkeys(said)), _REASON_LENGTH_MAX)
 
 
 def _say(message: str) -> None:

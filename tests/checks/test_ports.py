@@ -1,8 +1,10 @@
 """Tests get ports that no other test of the run is using, or is about to use."""
 
+import fcntl
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -28,6 +30,14 @@ def test_no_two_processes_get_the_same_port_although_nothing_listens_on_it(tmp_p
     found = [ports.free_ports(HOST, 1)[0] for _ in range(200)]
     found += [int(port) for each in others for port in each.communicate()[0].split()]
     assert len(set(found)) == len(found) == 600
+
+
+def test_a_turn_is_taken_alone(counter):
+    with ThreadPoolExecutor() as threads, counter.open("w") as held:
+        fcntl.flock(held, fcntl.LOCK_SH)
+        turn = threads.submit(ports.free_ports, HOST, 1)
+        assert wait([turn], 0.2).not_done
+    assert len(turn.result()) == 1
 
 
 def test_every_port_gets_its_turn_before_any_gets_a_second(counter, monkeypatch):

@@ -3,6 +3,7 @@
 A fake installer links this environment's packages. tests/deploy/test_installation.py uses uv.
 """
 
+import errno
 import os
 import re
 import shlex
@@ -15,10 +16,11 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from kvstore import Client, LocalCluster
+from kvstore import Client, LocalCluster, installing
 from kvstore.cluster.levels import RELEASE
 from kvstore.errors import ConfigurationError
 from kvstore.local import ProcessState, node_python
@@ -30,7 +32,6 @@ pytestmark = pytest.mark.process
 LINK_PACKAGES = (
     f'echo "{sysconfig.get_path("purelib")}" >"${{1%/bin/*}}"/lib/python3.14/site-packages/a.pth'
 )
-REAL_INSTALLER_FOR = node_python._installer_for
 
 
 def write_script(path, text):
@@ -71,7 +72,7 @@ def machine(tmp_path, monkeypatch):
     machine = Machine(tmp_path / "a machine")
     installer = str(machine.bin / "installer")
     monkeypatch.setattr(node_python, "find_spec", lambda name: name != "rocksdict" or None)
-    monkeypatch.setattr(node_python, "_installer_for", lambda python: [installer, python])
+    monkeypatch.setattr(node_python, "installer_for", lambda python: [installer, python])
     monkeypatch.setattr(node_python, "_IMPORT_NODE", f"{node_python._LOAD} import rocksdict")
     monkeypatch.setattr(node_python.tempfile, "tempdir", str(machine.folder))
     monkeypatch.setattr(sys, "executable", str(machine.bin / "own-python"))
@@ -135,7 +136,9 @@ def test_callers_that_start_together_install_once(machine):
     ("script", "reason"),
     [
         (f"{LINK_PACKAGES}; echo 'noise\nERROR: no network' >&2; exit 1", "(ERROR: no network)"),
-        ("true", "No module named 'rocksdict'"),
+        ("true", "the installer's settings keep it from cryptography"),
+        ("echo 'error: in https://me:secret@host' >&2; exit 2", "(error: in https://host)"),
+        ("echo 'WARNING: Retrying\nERROR: no version' >&2; exit 1", "cannot connect"),
     ],
 )
 def test_a_failed_installation_leaves_nothing_and_its_advice_works(
@@ -189,6 +192,40 @@ def test_an_unfinished_or_damaged_environment_is_built_again(machine, lost):
     assert not (machine.environments[0] / "half").exists()
 
 
+def test_an_environment_that_has_lost_a_file_of_a_package_is_built_again(machine):
+    own = '"${1%/bin/*}"/lib/python3.14/site-packages'
+    machine.installer_does(f"""cd {own}; mkdir rich-99.dist-info; touch rich.py
+        printf 'Name: rich\\nVersion: 99' >rich-99.dist-info/METADATA
+        echo rich.py,, >rich-99.dist-info/RECORD; {LINK_PACKAGES}""")
+    prepare_nodes()
+    next(machine.environments[0].rglob("rich.py")).unlink()
+    forget_interpreters()
+    prepare_nodes()
+    assert len(machine.installations) == 2
+
+
+def test_the_overrides_of_a_project_do_not_decide_what_nodes_get(machine, monkeypatch):
+    machine.installer_does(f'test "$PWD" != / || {LINK_PACKAGES}')
+    monkeypatch.chdir(machine.folder)
+    python = prepare_nodes()
+    forget_interpreters()
+    assert (prepare_nodes(), len(machine.installations)) == (python, 2)
+
+
+def test_the_installer_keeps_the_lock_if_its_caller_is_killed(machine):
+    machine.installer_does(f'ls -l /proc/$$/fd | grep -q "cache/kvstore$" && {LINK_PACKAGES}')
+    assert prepare_nodes()
+
+
+def test_a_probe_that_cannot_start_condemns_no_environment(machine, monkeypatch):
+    prepare_nodes()
+    forget_interpreters()
+    monkeypatch.setattr(subprocess, "Popen", Mock(side_effect=OSError(errno.EMFILE, "too many")))
+    with pytest.raises(OSError, match="too many"):
+        prepare_nodes()
+    assert (machine.environments[0] / "ready").exists()
+
+
 @pytest.mark.parametrize("home", ["cannot be written", "is open to others"])
 def test_the_temporary_directory_stands_in_for_an_unusable_cache(machine, home):
     if home == "cannot be written":
@@ -212,12 +249,15 @@ def test_a_process_keeps_its_cache_when_a_test_changes_the_variables(machine, mo
 
 def test_new_requirements_delete_only_environments_that_are_long_unused(machine, monkeypatch):
     def install(name, unused_days):
-        monkeypatch.setattr(node_python, "_environment_name", lambda: f"nodes-{name:_>12}")
+        monkeypatch.setattr(
+            node_python, "_environment_name", lambda: f"nodes-{name.replace(' ', '_'):_>12}"
+        )
         folder = Path(prepare_nodes()).parents[1]
         ages[folder] = time.time() - unused_days * 24 * 3600
         return folder
 
     ages = {}
+    again = install("again", 31)
     recent, _old, running = install("recent", 29), install("old", 31), install("running", 31)
     program = f"{node_python._LOAD} print(flush=True); input()"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -225,18 +265,25 @@ def test_new_requirements_delete_only_environments_that_are_long_unused(machine,
         node.stdout.readline()
         for folder, used_s in ages.items():
             os.utime(folder / "ready", (used_s, used_s))
+        assert install("again", 0) == again
         new = install("new", 0)
         node.communicate(b"\n")
-    assert set(machine.environments) == {recent, running, new}
+    assert set(machine.environments) == {again, recent, running, new}
 
 
-def test_a_new_installation_deletes_the_bytecode_of_those_that_are_gone(machine, monkeypatch):
+def test_a_new_installation_deletes_the_bytecode_of_former_ones(machine, monkeypatch):
     bytecode = Path(prepare_nodes()).parents[1] / "bytecode"
-    kept, gone = (bytecode / each.relative_to("/") for each in (machine.bin, machine.bin / "gone"))
-    gone.mkdir(parents=True)
-    monkeypatch.setattr(node_python, "_PACKAGE", machine.folder / "new/kvstore")
-    prepare_nodes()
-    assert (kept.exists(), gone.exists()) == (True, False)
+    package = machine.folder / "new/kvstore"
+    sources = machine.bin, machine.bin / "gone", package / "cli"
+    (package / "cli").mkdir(parents=True)
+    (package / "__init__.py").touch()
+    monkeypatch.setattr(node_python, "_PACKAGE", package)
+    for expected in ([True, False, False], [True, True, True]):  # only at the first use
+        folders = [bytecode / each.relative_to("/") for each in sources]
+        for each in folders:
+            each.mkdir(parents=True, exist_ok=True)
+        prepare_nodes()
+        assert [each.exists() for each in folders] == expected
 
 
 def test_a_shim_that_only_fails_does_not_hide_a_later_python(machine, monkeypatch):
@@ -274,17 +321,18 @@ def test_uv_provides_a_missing_python(machine, capsys, has_uv, can_download):
         ("uv", True, True, "uv pip install --python theirs"),
         ("uv", True, False, "own-python -m pip --python theirs install"),
         ("pip", False, True, "uv pip install --python theirs"),
-        ("uv", False, False, "theirs -m pip install"),
+        ("uv", False, False, "theirs -m ensurepip && theirs -m pip install"),
     ],
 )
 def test_the_tool_that_knows_the_users_index_installs(
     machine, monkeypatch, installed_by, has_pip, has_uv, expected
 ):
     monkeypatch.setattr("importlib.metadata.PathDistribution.read_text", lambda *_: installed_by)
-    monkeypatch.setattr(node_python, "find_spec", lambda _name: has_pip or None)
+    monkeypatch.setattr(installing, "find_spec", lambda _name: has_pip or None)
     if has_uv:
         write_script(machine.bin / "uv", "")
-    assert " ".join(REAL_INSTALLER_FOR("theirs")).removeprefix(f"{machine.bin}/") == expected
+    words = shlex.split(installing.install_command("a", python="theirs"))
+    assert " ".join(words).removeprefix(f"{machine.bin}/") == f"{expected} a"
 
 
 def test_a_named_interpreter_that_cannot_run_nodes_is_refused(machine, monkeypatch):
@@ -293,7 +341,7 @@ def test_a_named_interpreter_that_cannot_run_nodes_is_refused(machine, monkeypat
     for name, problem in [
         ("mistyped", "No such file"),
         ("no-python", "it is no Python"),
-        ("python", "lacks packages .*installer' .*'rocksdict<0.3.30,>=0.3.29'"),
+        ("python", "lacks packages .* install .*'rocksdict<0.3.30,>=0.3.29'"),
     ]:
         monkeypatch.setenv(VARIABLE, name)
         with pytest.raises(ConfigurationError, match=f"{problem}.* `unset {VARIABLE}`"):

@@ -11,6 +11,7 @@ from kvstore.cli.parser import Parser
 from kvstore.cli.process.gateway_flags import add_gateway_flags, check_gateway_flags
 from kvstore.errors import ConfigurationError
 from kvstore.gateways.http.limits import CONNECTIONS_MAX_DEFAULT
+from kvstore.installing import install_command
 from kvstore.parsing.values import split_list
 
 
@@ -66,7 +67,7 @@ def add_http(parser: Parser) -> None:
 def require_http_extra() -> None:
     """Raises ConfigurationError unless the packages of the HTTP gateway are installed."""
     if not all(map(find_spec, ("starlette", "uvicorn", "httptools"))):
-        command = "pip install starlette httptools 'uvicorn>=0.59,<0.60'"
+        command = install_command("starlette", "httptools", "uvicorn>=0.59,<0.60")
         raise ConfigurationError(f"the HTTP gateway needs kvstore's extra `http`: {command}")
 
 

@@ -32,13 +32,14 @@ from kvstore.datatools.files.row_layout import (
     is_binary,
 )
 from kvstore.errors import ConfigurationError
+from kvstore.installing import install_command
 
 try:
     import pyarrow as pa
     import pyarrow.parquet as pq
 except ImportError as missing:
     raise ConfigurationError(
-        f"Parquet needs kvstore's extra `parquet`: pip install pyarrow ({missing})"
+        f"Parquet needs kvstore's extra `parquet` ({missing}): {install_command('pyarrow')}"
     ) from missing
 
 _READ_ROWS: Final = 64

@@ -18,6 +18,7 @@ import structlog
 
 from kvstore.cluster.ids import GroupId, partition_of
 from kvstore.errors import ConfigurationError
+from kvstore.installing import install_command
 from kvstore.server.replica.traces import OpenSpan
 
 _CLOSE_S_MAX: Final = 2.0
@@ -193,10 +194,8 @@ def open_span_exporter(node_id: str, monotonic_s: Callable[[], float]) -> OtelSp
         from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415
         from opentelemetry.sdk.trace.export import BatchSpanProcessor  # noqa: PLC0415
     except ImportError as problem:
-        raise ConfigurationError(
-            "traces is on, which needs OpenTelemetry:"
-            " pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
-        ) from problem
+        install = install_command("opentelemetry-sdk", "opentelemetry-exporter-otlp-proto-http")
+        raise ConfigurationError(f"traces is on, which needs OpenTelemetry: {install}") from problem
     logger = logging.getLogger("opentelemetry")
     logger.addHandler(_RateLimitedHandler())
     logger.propagate = False

@@ -22,6 +22,7 @@ from kvstore import AsyncClient, ResourceExhausted
 from kvstore.gateways.redis.core.replies import LimitExceeded, RedisError
 from kvstore.gateways.redis.core.store import UserStore
 from kvstore.gateways.redis.scripting import limits, messages
+from kvstore.installing import install_command
 
 _REQUIRED_PACKAGES: Final = ("lupa", "msgpack")
 _INHERITED_VARIABLES: Final = ("LD_LIBRARY_PATH", "PYTHONHOME")
@@ -58,7 +59,8 @@ class ScriptWorker:
         """
         if not all(map(find_spec, _REQUIRED_PACKAGES)):
             raise RedisError(
-                "ERR scripts need kvstore's extra `redis` on the gateway: pip install lupa msgpack"
+                "ERR scripts need kvstore's extra `redis` on the gateway:"
+                f" {install_command('lupa', 'msgpack')}"
             )
         environment = {
             name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ
