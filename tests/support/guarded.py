@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -13,7 +13,9 @@ from kvstore import AsyncClient, Tls
 from kvstore.client.admin.access import UserManager
 from kvstore.cluster.ids import META_GROUP, PartitionId, group_of
 from kvstore.cluster.levels import LEVEL
+from kvstore.local.node_python import has_engine
 from kvstore.local.ports import free_ports
+from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.security import certificates
 from kvstore.security.access import Role
 from kvstore.security.tls import TlsCredentials
@@ -75,6 +77,12 @@ class AuthCluster:
         loop = asyncio.get_running_loop()
         tls = None if settings.tls_files is None else TlsCredentials(settings.tls_files)
         dependencies = replace(real_dependencies(loop, SystemClock(), {}, tls), level=level)
+        if not has_engine():  # the client's tests also run on Python 3.15
+            in_memory = {
+                "open_engine": lambda _: MemoryEngine(),
+                "read_engine": lambda _: nullcontext(),
+            }
+            dependencies = replace(dependencies, **in_memory)
         self.nodes[name] = await Node.start(settings, dependencies)
 
     async def stop(self, name: str) -> None:

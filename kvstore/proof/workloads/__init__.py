@@ -22,7 +22,12 @@ __all__ = ["WORKLOADS", "Workload", "workloads_named"]
 logging.getLogger("kvstore.client").addHandler(logging.NullHandler())
 
 for _module in iter_modules(__path__):
-    import_module(f"{__name__}.{_module.name}")
+    if _module.name == "mixed":
+        # Seeds draw from the order of the classes. Without lazy imports, `mixed` loads this.
+        import_module(f"{__name__}.watch")
+    _loaded = import_module(f"{__name__}.{_module.name}")
+    for _name in getattr(_loaded, "__all__", ()):
+        getattr(_loaded, _name)  # resolves a lazy import
 
 WORKLOADS: Final[dict[str, type[Workload]]] = {
     each.name: each for each in Workload.__subclasses__()

@@ -213,6 +213,7 @@ def test_closing_the_client_ends_a_call_in_another_thread(kv: Client, wire: Wire
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork")
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_parent_and_child_can_both_make_calls_after_a_fork(kv: Client, wire: Wire) -> None:
     kv.put("key", "value")
     child = os.fork()

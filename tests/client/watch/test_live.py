@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import os
+import sys
 import tracemalloc
 from contextlib import AsyncExitStack, aclosing, suppress
 
@@ -258,7 +259,9 @@ async def test_a_listing_leaves_nothing_behind(kv, listing):
         first = min(listing(live))
         traces = tracemalloc.take_snapshot().traces
         tracemalloc.stop()
-        assert sum(x.size for x in traces if x.traceback[0].filename == listed_keys.__file__) < 4000
+        kept = sum(x.size for x in traces if x.traceback[0].filename == listed_keys.__file__)
+        # All rows take 200 kB. In Python 3.15, the free list of dicts counts too.
+        assert kept < (12_000 if sys.version_info >= (3, 15) else 4000)
         await kv.delete(first)
         await until(lambda: first not in live)
         with pytest.raises(KeyError):

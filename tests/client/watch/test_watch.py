@@ -218,6 +218,8 @@ async def test_a_failed_watch_is_garbage_collected(cluster: FakeCluster) -> None
         await kv.get("k")
     known = await read(kv)
     gc.collect()
+    await asyncio.sleep(0)  # in Python 3.15, the finalizer still finds the run, and closes it
+    gc.collect()
     assert known() is None
 
 
