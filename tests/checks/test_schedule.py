@@ -123,6 +123,20 @@ def test_up_to_three_failed_tests_with_a_real_clock_may_pass_in_a_second_run(
     assert ["--- Captured stdout call\nthe log of the" in each for each in logs] == [True] * flaky
 
 
+@pytest.mark.parametrize(
+    "later",
+    [
+        "def test_z(request): request.addfinalizer(lambda: 1 / 0)",
+        "def test_z(): pytest.exit('enough', returncode=1)",
+    ],
+    ids=["teardown", "exit"],
+)
+def test_no_test_is_repeated_if_the_session_has_another_problem(tmp_path, later):
+    files = {"test_a.py": FAILS_AT_FIRST.format(cases=["a"], later="pass") + later}
+    output = run_pytest(tmp_path, files, FLAKY_TESTS=str(tmp_path / "flaky"))
+    assert ("FLAKY" in output, output.endswith("exit code 1")) == (False, True)
+
+
 def test_the_long_files_exist():
     files = durations.long_files()
     assert files

@@ -34,7 +34,12 @@ class Repeater:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if report.failed:
             self._failures.setdefault(report.nodeid, []).append(report)
-            self._can_repeat &= "no_clock" not in report.keywords
+            # A failed teardown or a crashed worker may be the fault of an earlier test.
+            is_own = report.when in ("setup", "call")
+            self._can_repeat &= is_own and "no_clock" not in report.keywords
+
+    def pytest_keyboard_interrupt(self) -> None:  # also `pytest.exit`
+        self._can_repeat = False
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)  # after the summary, and after the workers' end
     def pytest_sessionfinish(self, session: pytest.Session):
