@@ -111,6 +111,9 @@ demo: $(READY) ## Start three nodes, load real data, kill a leader, and check th
 PYTEST := $(BIN)/python -m pytest --dist worksteal
 TOOLS := tests/proof tests/mutants tests/checks
 WITHOUT_TOOLS := $(TOOLS:%=--ignore %)
+CLIENT_TESTS := tests/client tests/process/keys tests/compat/test_programs.py tests/testing/test_plugin.py tests/test_lazy_imports.py
+# CI runs the client's slow tests only once, on Python 3.15.
+WITHOUT_CLIENT = $(if $(CLIENT_ELSEWHERE),$(CLIENT_TESTS:%=--ignore %))
 
 test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (7 minutes)
 	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) --stage quick -m 'not slow and not chaos'
@@ -132,7 +135,7 @@ test-no-clock: $(READY_DEV) ### Run the part of test-slow that is pure or simula
 # Each file runs in one worker, so that its tests share one cluster.
 test-real-clock: $(READY_DEV) ### Run the rest of test-slow, mostly on real nodes (28 minutes)
 	$(PYTEST) --numprocesses 5 --dist loadfile --no-loadscope-reorder --longest-first \
-		$(WITHOUT_TOOLS) --stage real-clock -m '$(SLOW) and not no_clock'
+		$(WITHOUT_TOOLS) $(WITHOUT_CLIENT) --stage real-clock -m '$(SLOW) and not no_clock'
 
 test-nightly: $(READY_DEV) ### Run the rest of the campaigns in tests/nightly.toml (35 minutes)
 	$(PYTEST) --numprocesses 4 -m 'nightly and not chaos'
@@ -239,13 +242,12 @@ PYTHON_315 ?= python3.15
 VENV_315 := build/python315
 $(VENV_315)/.ready: pyproject.toml constraints.txt
 	$(PYTHON_315) -m venv --clear $(@D)
-	$(subst $(BIN),$(@D)/bin,$(INSTALL)) --no-compile --only-binary :all: --editable '.[redis,telemetry]' --group test trio
+	$(subst $(BIN),$(@D)/bin,$(INSTALL)) --no-compile --only-binary :all: --editable '.[redis,telemetry]' --group test pandas polars trio
 	@touch $@
 
-CLIENT_TESTS := tests/client tests/process/keys tests/compat/test_programs.py tests/testing tests/test_lazy_imports.py
 test-python315: $(READY_DEV) $(VENV_315)/.ready ### Run the client's tests, and the README in a new installation, on Python 3.15 (4 minutes)
 	XDG_CACHE_HOME="$(CURDIR)/$(VENV_315)/cache" PIP_CONSTRAINT=constraints.txt $(VENV_315)/bin/kvstore local prepare
-	XDG_CACHE_HOME="$(CURDIR)/$(VENV_315)/cache" $(VENV_315)/bin/python -m pytest --numprocesses 2 --dist loadfile \
+	XDG_CACHE_HOME="$(CURDIR)/$(VENV_315)/cache" $(VENV_315)/bin/python -m pytest --numprocesses 3 --dist loadfile \
 		-m 'not nightly and not chaos' $(CLIENT_TESTS)
 	INSTALLATION_CONSTRAINTS=constraints.txt $(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos -k 'wheel and uv_tool'
 

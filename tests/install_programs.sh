@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, HAProxy,
 # Redis, BullMQ, node-redis, gRPC for Node.js and Go, a Node.js proxy, a browser, curl, ccache, mkfs
-# for power cuts, Spin, and the programs that build hosts from network namespaces.
+# for power cuts, Spin, and the programs that build hosts from network namespaces. Also Clang, which
+# builds the tests' wheel faster.
 #
 # Helm and SeaweedFS come from conda-forge, through micromamba, and Node.js packages from npm. They
 # go into build/programs and build/node. The others take root on a Debian. Where that is not possible
@@ -39,7 +40,7 @@ fi
 
 missing=()
 # Debian's packages have the same names.
-for program in prometheus chromium nginx haproxy redis-server ccache curl spin protoc-gen-go-grpc; do
+for program in prometheus chromium nginx haproxy redis-server ccache clang curl spin protoc-gen-go-grpc; do
     command -v "$program" >/dev/null || [ -x "/usr/sbin/$program" ] || missing+=("$program")
 done
 for pair in ip:iproute2 iptables:iptables vde_switch:vde-switch wirefilter:vde-wirefilter \

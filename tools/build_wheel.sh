@@ -31,6 +31,11 @@ test -z "${UNPACK_ONLY:-}" || exit 0
 flags=-fvisibility=hidden
 if [ "${OPTIMIZE:-yes}" = no ]; then
     sed -i.bak 's/^opt_level = .*/opt_level = "0"/' "$unpacked/hatch.toml"
+    # Clang takes a third of GCC's time, and less still if it reads the huge headers only once.
+    if [ -z "${CC:-}" ] && command -v clang >/dev/null; then
+        export CC=clang
+        sed -i.bak 's/^multi_file = .*/multi_file = false/' "$unpacked/hatch.toml"
+    fi
 elif echo 'int main(void) { return 0; }' |
     ${CC:-cc} -Werror -flto=auto -x c -o "$mypyc/probe" - 2>/dev/null; then
     flags="$flags -flto=auto"

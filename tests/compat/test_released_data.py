@@ -30,7 +30,7 @@ from tests.conftest import Command
 from tests.redis.processes import gateway
 from tests.support.waiting import block_until
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("cold_nodes")]
+pytestmark = pytest.mark.process
 
 
 def _no_replica_lags(kv: Client) -> bool:

@@ -17,7 +17,7 @@ from tests.conftest import Command
 from tests.support.waiting import block_until
 from tests.support.warm_commands import start_command
 
-pytestmark = [pytest.mark.process, pytest.mark.usefixtures("cold_nodes")]
+pytestmark = pytest.mark.process
 
 
 @for_releases_since(V0_15, having="mirror.tar.xz")

@@ -8,7 +8,6 @@ import shlex
 import shutil
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from string import Template
@@ -20,6 +19,7 @@ from kvstore.cli.exits import ExitCode
 from kvstore.local.plan import HOST
 from kvstore.local.ports import free_ports
 from kvstore.server.node.settings.settings_sources import load_settings
+from tests.support.warm_commands import warm_program
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "systemd"
 UNITS = sorted(unit.name for unit in FOLDER.glob("*.service"))
@@ -93,7 +93,7 @@ def test_a_service_that_cannot_listen_yet_is_restarted(
         "-http": f"http --endpoints={source} --listen={late}",
         "-backup": f"backup --endpoints={source} --continuous backups --metrics-listen={late}",
     }
-    command = [sys.executable, "-m", "kvstore", *arguments[name].split()]
+    command = [warm_program(), *arguments[name].split()]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert f"cannot listen on {late}" in ended.stderr
     final = assignments(f"kvstore{name}.service")["RestartPreventExitStatus"].split()
@@ -153,7 +153,7 @@ def test_a_node_logs_that_the_unit_overrides_the_directory_in_its_file(tmp_path:
             f'node_id = "n1"\nlisten = "{address}"\ninitial_nodes = "n1={address}"\n'
             'data_dir = "big-disk"\nlog_json = true\n'
         )
-        command = [sys.executable, "-m", "kvstore", "serve", "--config", str(config)]
+        command = [warm_program(), "serve", "--config", str(config)]
         ended = subprocess.run(
             command,
             cwd=tmp_path,

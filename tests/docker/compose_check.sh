@@ -184,7 +184,7 @@ await() {
     local until=$((SECONDS + 180))
     until "$@"; do
         [ "$SECONDS" -lt "$until" ] || { echo "not so within three minutes: $*" >&2; return 1; }
-        sleep 0.5
+        sleep 1.5
     done
 }
 # Of 16 partitions with 3 replicas each, one of 4 or 5 nodes gets at least 9.
@@ -203,6 +203,7 @@ write_until_enough() {
         number=$((number + 1))
         "$kvstore" put "meanwhile/$number" "$number" >/dev/null
         echo "$number" >"$scratch/written"
+        sleep 0.5 # or starting commands would take a whole core from the nodes
     done
 }
 

@@ -24,6 +24,7 @@ from kvstore.local import launch
 from kvstore.local.plan import HOST
 from kvstore.local.ports import free_ports
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, wait_until
+from tests.support.warm_commands import warm_path
 
 ROOT: Final = Path(__file__).parents[2]
 _ADDRESS: Final = re.compile(r"\b10\.0\.\d\.\d:7001")
@@ -55,7 +56,7 @@ class Operator:
         inherited = {name: value for name, value in os.environ.items() if "KVSTORE_" not in name}
         self._node_environment = inherited
         self._environment = inherited | {
-            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "PATH": warm_path(),
             "CHECKOUT": str(ROOT),
             "KVSTORE_TIMEOUT": "60",
         }

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import sys
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import LocalCluster
+from tests.support.warm_commands import warm_path
 
 pytestmark = pytest.mark.process
 
@@ -38,7 +38,7 @@ def test_a_console_block_prints_the_documented_output(
 ) -> None:
     environment = {
         **{name: value for name, value in os.environ.items() if not name.startswith("KVSTORE_")},
-        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "PATH": warm_path(),
         "KVSTORE_ENDPOINTS": endpoints,
         "KVSTORE_TIMEOUT": "20",
     }

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.warm_commands import warm_program
+
 PAGE = (Path(__file__).parents[2] / "docs/start/from-the-textbook.md").read_text()
 ROWS = {
     idea: re.findall(r"`(.+?)`", commands)
@@ -60,7 +62,7 @@ def test_the_commands_show_their_ideas(command, monkeypatch, tmp_path):
             done = command(*words)
             code, printed = done.code, done.out.decode() + done.err
         else:
-            start = {"kvstore": [sys.executable, "-m", "kvstore"], "python": [sys.executable]}
+            start = {"kvstore": [warm_program()], "python": [sys.executable]}
             argv = [*start.get(program, [program]), *words]
             ended = subprocess.run(argv, capture_output=True, text=True, check=False)
             code, printed = ended.returncode, ended.stdout + ended.stderr

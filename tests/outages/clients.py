@@ -6,7 +6,6 @@ import asyncio
 import json
 import os
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -23,6 +22,7 @@ from kvstore import AsyncClient, Client, OutcomeUnknown, Unavailable
 from kvstore.client.sync.background import BackgroundLoop
 from kvstore.generated.kvstore.v1 import kv_pb2, kv_pb2_grpc
 from tests.proxies.programs import NODE_MODULES
+from tests.support.warm_commands import warm_program
 
 TIMEOUT_S = 7
 TAG = "{channels}"
@@ -84,7 +84,7 @@ def writers(stack: ExitStack, endpoints: str) -> Iterator[Probe]:
 
     def put() -> None:
         flags = f"--endpoints={endpoints}", f"--timeout={TIMEOUT_S}"
-        command = [sys.executable, "-m", "kvstore", "put", f"{TAG}put", "1", *flags]
+        command = [warm_program(), "put", f"{TAG}put", "1", *flags]
         done = subprocess.run(command, capture_output=True, check=False)
         if done.returncode:
             raise {3: Unavailable, 4: OutcomeUnknown}[done.returncode](done.stderr.decode())

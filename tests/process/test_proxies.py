@@ -27,6 +27,7 @@ from kvstore.security import certificates
 from tests.conftest import Command, is_healthy, wait_for_status
 from tests.net.http2.support import OPTIONS
 from tests.support.nginx import NGINX, STREAM_MODULE, nginx
+from tests.support.warm_commands import start_command
 
 pytestmark = pytest.mark.process
 
@@ -52,13 +53,13 @@ class Nodes:
         names = ",".join(f"{each}=localhost:{port}" for each, port in self.advertised.items())
         via = ",".join(f"{each}={at}" for each, at in self.listen.items() if each != node)
         own = self.folder / node
-        command = [sys.executable, "-m", "kvstore", "serve", "--node-id", node, "--partitions", "6"]
+        command = ["serve", "--node-id", node, "--partitions", "6"]
         command += ["--listen", self.listen[node], "--data-dir", str(own)]
         command += ["--initial-nodes", names, "--peer-via", via]
         if self.ca:
             command += [f"--tls-ca={self.ca}", f"--tls-cert={own}.pem", f"--tls-key={own}.key"]
         with own.with_suffix(".log").open("wb") as log:
-            return subprocess.Popen(command, stdout=log, stderr=log)
+            return start_command(*command, stdout=log, stderr=log)
 
     def documented(self) -> str:
         """Returns the nginx configuration in docs/use/grpc.md, adapted to these nodes."""

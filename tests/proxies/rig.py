@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from functools import partial
@@ -27,6 +26,7 @@ from kvstore.net.methods import Method
 from kvstore.proof.chaos.mesh import ProxyMesh
 from tests.support.nginx import NGINX, nginx
 from tests.support.waiting import until
+from tests.support.warm_commands import start_command
 
 SETUPS = ("direct", "nginx", "haproxy-tcp", "haproxy-http")
 NODES = ("n1", "n2", "n3")
@@ -98,14 +98,12 @@ class Rig:
         return DirectChannel(real.get(address, address))
 
     def start(self, node: str) -> None:
-        command = [sys.executable, "-m", "kvstore", "serve", "--node-id", node, "--partitions", "3"]
+        command = ["serve", "--node-id", node, "--partitions", "3"]
         command += ["--listen", self.listen[node], "--data-dir", str(self._folder / node)]
         command += ["--initial-nodes", ",".join(map("=".join, self._advertised.items()))]
         command += ["--peer-via", ",".join(map("=".join, self.mesh.routes_from(node).items()))]
         with (self._folder / f"{node}.log").open("ab") as log:
-            self.processes[node] = subprocess.Popen(
-                [*command, *self._flags], stdout=log, stderr=log
-            )
+            self.processes[node] = start_command(*command, *self._flags, stdout=log, stderr=log)
 
     def kill(self, node: str) -> None:
         self.processes[node].kill()

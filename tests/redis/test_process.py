@@ -7,7 +7,6 @@ import signal
 import socket
 import ssl
 import subprocess
-import sys
 from itertools import count
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
@@ -22,6 +21,7 @@ from tests.conftest import Command, error_line
 from tests.redis.processes import connected, gateway, readiness
 from tests.support.certs import Certs
 from tests.support.waiting import block_until
+from tests.support.warm_commands import warm_program
 
 pytestmark = pytest.mark.process
 
@@ -139,9 +139,7 @@ def test_sigterm_ends_blocked_commands_and_exits_with_0(cluster: LocalCluster) -
 
 def test_listening_on_a_public_address_requires_authentication(at_cluster: Command) -> None:
     flags = ["redis", "--listen=0.0.0.0:0", "--timeout=60"]
-    ended = subprocess.run(
-        [sys.executable, "-m", "kvstore", *flags], capture_output=True, timeout=120, check=False
-    )
+    ended = subprocess.run([warm_program(), *flags], capture_output=True, timeout=120, check=False)
     assert ended.returncode == 2
     assert b"--allow-anonymous" in ended.stderr
     assert "--prefix must have" in error_line(at_cluster("redis", "--prefix", "p" * 2000))

@@ -19,9 +19,10 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.local import launch, node_python
+from kvstore.local import continuous_backup, gateways, launch, node_python
 from kvstore.local.processes import ProcessIdentity, spawn
 from tests.support import origin_of_nodes as origin
+from tests.support import warm_commands
 
 
 class _ForkServer:
@@ -73,11 +74,13 @@ def _python_variables(environment: Mapping[str, str]) -> dict[str, str]:
 
 @contextmanager
 def warm_nodes() -> Iterator[None]:
-    """Within the block, local clusters of this process fork their nodes from the fork server."""
+    """Within the block, local clusters of this process fork their nodes and services."""
     source = _ForkServer()
     try:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(launch, "spawn", source.spawn)
+            patch.setattr(gateways, "spawn", warm_commands.spawn)
+            patch.setattr(continuous_backup, "spawn", warm_commands.spawn)
             yield
     finally:
         source.close()
@@ -87,5 +90,6 @@ def warm_nodes() -> Iterator[None]:
 def cold_nodes() -> Iterator[None]:
     """Within the block, local clusters start each node in a new interpreter."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(launch, "spawn", spawn)
+        for module in (launch, gateways, continuous_backup):
+            patch.setattr(module, "spawn", spawn)
         yield

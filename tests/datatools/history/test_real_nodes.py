@@ -23,6 +23,7 @@ from kvstore.local.processes import ProcessState, state_of
 from kvstore.local.state import archive_of
 from tests.datatools.archive.conftest import now_ms
 from tests.support.waiting import block_until
+from tests.support.warm_commands import warm_program
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 KVSTORE = (sys.executable, "-m", "kvstore")
@@ -32,7 +33,9 @@ KVSTORE = (sys.executable, "-m", "kvstore")
 def cluster():
     with LocalCluster(3, partitions=4) as cluster:
         folder = cluster.data_dir
-        subprocess.run([*KVSTORE, "local", "up", "--backup", f"--data-dir={folder}"], check=True)
+        subprocess.run(
+            [warm_program(), "local", "up", "--backup", f"--data-dir={folder}"], check=True
+        )
         backup = backup_process(folder)
         yield cluster
     assert (state_of(backup), folder.exists()) == (ProcessState.DOWN, False)

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import http.client
-import os
 import re
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.support.warm_commands import start_command
+from tests.support.warm_commands import start_command, warm_path
 
-PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 _PROBE_EVERY_S = 0.2
 
 
@@ -97,7 +94,7 @@ class Pod:
         return folder
 
     def _read_variables(self) -> dict[str, str]:
-        variables = {"PATH": PATH, "HOME": str(self._folder)}
+        variables = {"PATH": warm_path(), "HOME": str(self._folder)}
         for each in self._container.get("env", ()):
             match each:
                 case {"value": value}:

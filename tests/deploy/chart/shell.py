@@ -7,8 +7,8 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.deploy.chart.pod import PATH
 from tests.deploy.chart.rendering import CHART, ROOT, CommandFailed
+from tests.support.warm_commands import warm_path
 
 DEPLOYING = ROOT / "docs" / "operate" / "deploying.md"
 CHART_README = CHART / "README.md"
@@ -31,7 +31,7 @@ def run_shell(commands: str, folder: Path) -> str:
     finished = subprocess.run(
         ["bash", "-e", "-o", "pipefail", "-c", commands],
         cwd=folder,
-        env={**os.environ, "PATH": PATH},
+        env={**os.environ, "PATH": warm_path()},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

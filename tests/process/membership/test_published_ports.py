@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,6 +12,7 @@ import pytest
 from kvstore import Client
 from kvstore.local.ports import free_ports
 from tests.support.holes import black_hole
+from tests.support.warm_commands import start_command, warm_program
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -42,11 +42,11 @@ class Published:
     def start(self, node: str) -> None:
         names = ",".join(f"{each}={at}:{self.own_port}" for each, at in self.addresses.items())
         via = ",".join(f"{each}={at}" for each, at in self.ports.items() if each != node)
-        command = [sys.executable, "-m", "kvstore", "serve", "--node-id", node]
+        command = ["serve", "--node-id", node]
         command += ["--listen", self.ports[node], "--data-dir", str(self._folder / node)]
         command += ["--initial-nodes", names, "--peer-via", via]
         with (self._folder / f"{node}.log").open("ab") as log:
-            self._processes[node] = subprocess.Popen(command, stderr=log, stdout=log)
+            self._processes[node] = start_command(*command, stderr=log, stdout=log)
 
     def kill(self, node: str) -> None:
         process = self._processes.pop(node)
@@ -59,7 +59,7 @@ class Published:
 
     def run(self, *words: str, stdin: str | None = None) -> str:
         """Runs a command, asserts that it succeeds, and returns its output."""
-        command = [sys.executable, "-m", "kvstore", "--endpoints", self.endpoints, *words]
+        command = [warm_program(), "--endpoints", self.endpoints, *words]
         done = subprocess.run(
             command, input=stdin, capture_output=True, text=True, timeout=120, check=False
         )

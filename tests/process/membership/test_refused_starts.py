@@ -6,7 +6,6 @@ import json
 import shutil
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from kvstore.local.ports import free_ports
 from kvstore.server.node.datadir.damage_mark import DAMAGED_NAME
 from kvstore.server.node.datadir.directory_layout import ENGINE_FOLDER, LOG_FOLDER
 from kvstore.server.node.datadir.identity import FORMAT_NEWEST, IDENTITY_NAME
+from tests.support.warm_commands import warm_program
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -38,7 +38,7 @@ def serve(data_dir: Path, *, node: str = "n1", address: str | None = None) -> tu
     """Starts a node that is expected to fail, and returns its exit code and standard error."""
     if address is None:
         address = free_address()
-    command = [sys.executable, "-m", "kvstore", "serve", "--node-id", node, "--listen", address]
+    command = [warm_program(), "serve", "--node-id", node, "--listen", address]
     command += ["--data-dir", str(data_dir), "--initial-nodes", f"n1={address}"]
     finished = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
     return finished.returncode, finished.stderr
@@ -95,7 +95,7 @@ def test_a_node_refuses_a_data_directory_that_another_process_uses(
 def test_a_node_refuses_the_data_directory_of_another_node(stopped_node: Path) -> None:
     address = free_address()
     before = contents(stopped_node)
-    command = [sys.executable, "-m", "kvstore", "serve", "--node-id", "n2", "--listen", address]
+    command = [warm_program(), "serve", "--node-id", "n2", "--listen", address]
     command += ["--data-dir", str(stopped_node), "--initial-nodes", f"n2={address}"]
     finished = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
     assert finished.returncode == 2
@@ -171,7 +171,7 @@ def test_a_new_node_refuses_to_start_if_its_peers_founded_a_cluster_without_it(
     """With a third node it would found a second cluster, and clients would write to either."""
     address = free_address()
     nodes = f"n1={running.endpoints},n2={address}"
-    command = [sys.executable, "-m", "kvstore", "serve", "--node-id", "n2", "--listen", address]
+    command = [warm_program(), "serve", "--node-id", "n2", "--listen", address]
     command += ["--data-dir", str(tmp_path / "data"), "--initial-nodes", nodes]
     finished = subprocess.run(command, capture_output=True, text=True, timeout=90, check=False)
     assert finished.returncode == 2
