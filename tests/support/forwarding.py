@@ -45,6 +45,24 @@ def read_number(connection):
     return int(line)
 
 
+def run_kvstore(words):
+    """Runs `kvstore` in this fork, and exits as Python does, but without freeing every object. That
+    would copy all inherited memory, and cost more than most commands."""
+    import atexit
+    import runpy
+    import threading
+
+    sys.argv[1:] = words
+    try:
+        runpy.run_module("kvstore", run_name="__main__", alter_sys=True)
+    except SystemExit as ending:
+        threading._shutdown()
+        atexit._run_exitfuncs()
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(ending.code)
+
+
 def main(address, state):
     """Runs this process's command line in a fork, passes signals on, and ends as the fork does."""
     words = sys.argv[1:]

@@ -48,7 +48,7 @@ _MODULES = (
 
 
 def main(address: str) -> None:
-    """Returns when standard input ends, or in a command when that ends."""
+    """Returns when standard input ends."""
     with socket.create_server(address, family=socket.AF_UNIX) as listener:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # tells the parent that the socket exists
         preload_modules()
@@ -78,8 +78,7 @@ def main(address: str) -> None:
     tempfile.tempdir = None
     os.chdir(folder)
     os.umask(umask)
-    sys.argv[1:] = words
-    runpy.run_module("kvstore", run_name="__main__", alter_sys=True)
+    forwarding.run_kvstore(words)
 
 
 def spawn(

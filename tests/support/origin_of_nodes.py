@@ -11,7 +11,11 @@ import socket
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
+
+# The package `tests` is not in this process's path.
+run_kvstore = runpy.run_path(str(Path(__file__).with_name("forwarding.py")))["run_kvstore"]
 
 
 def send(connection: socket.socket, message: object) -> None:
@@ -26,7 +30,7 @@ def receive(connection: socket.socket) -> Any:
 
 
 def main() -> None:
-    """Forks a node for each request. Returns when the socket closes, or in a node when it exits."""
+    """Forks a node for each request. Returns when the socket closes."""
     preload_modules()
     requests = socket.socket(fileno=os.dup(0))
     signal.signal(signal.SIGCHLD, reap_children)
@@ -38,9 +42,7 @@ def main() -> None:
             words, environment, log = request
             set_up_node_process(environment, log)
             send(requests, identity())
-        sys.argv[1:] = words
-        runpy.run_module("kvstore", run_name="__main__", alter_sys=True)
-        return
+        run_kvstore(words)
 
 
 def reap_children(*_signal: object) -> None:
@@ -52,15 +54,19 @@ def reap_children(*_signal: object) -> None:
 
 def preload_modules() -> None:
     """Imports the same modules as `kvstore serve`, which excludes `rich`."""
+    gc.disable()
     sys.modules["rich"] = None  # type: ignore[assignment]
+    import uvloop  # noqa: F401
+
     import kvstore.cli.process.serve
     import kvstore.cli.run
     import kvstore.server.node.process
+    import kvstore.server.node.settings.settings_sources
     import kvstore.server.storage.engine.read_only  # noqa: F401
 
     del sys.modules["rich"]
-    gc.collect()
     gc.freeze()
+    gc.enable()
 
 
 def set_up_node_process(environment: Mapping[str, str], log: str) -> None:
