@@ -78,8 +78,8 @@ variables for their length.
 
 Most tests fork their nodes from a process that has already imported all modules
 (`tests/support/warm_nodes.py`), which saves most of the startup time. `warm_commands.py` beside it
-forks gateways, backups and mirrors. Tests of startup and compatibility, and long chaos runs, start
-nodes as users do.
+forks gateways, backups, mirrors and the commands of shell scripts. Tests of startup and upgrades,
+and long chaos runs, start nodes as users do.
 
 Async tests without real nodes run on a clock that counts only the CPU time of the test and the time
 in which it is idle (`tests/support/solo_time.py`). So their short timeouts do not expire on a busy
