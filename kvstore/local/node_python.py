@@ -48,7 +48,10 @@ _BYTECODE: Final = "bytecode"
 _UNUSED_S_MAX: Final = 30 * 24 * 3600
 _STEP_S_MAX: Final = 20 * 60
 _REASON_LENGTH_MAX: Final = 400
-_NOT_FOR_INSTALLERS: Final = ("PYTHON", "PIP_TARGET", "PIP_PREFIX", "PIP_ROOT", "PIP_USER")
+_NOT_FOR_INSTALLERS: Final = (
+    *("PYTHON", "PIP_TARGET", "PIP_PREFIX", "PIP_ROOT", "PIP_USER"),
+    "UV_REQUIRE_HASHES",
+)
 """Prefixes of the variables that describe the caller's own environment."""
 
 _LOAD: Final = (
@@ -453,7 +456,7 @@ def _advice_for_python() -> str:
 def _run(*command: str, lock: int | None = None, cwd: str | None = None) -> str:
     """Returns the output of `command`. Raises _StepFailed. Leaves none of its processes behind."""
     variables = {k: v for k, v in os.environ.items() if not k.startswith(_NOT_FOR_INSTALLERS)}
-    variables |= {"PIP_REQUIRE_HASHES": "0", "UV_REQUIRE_HASHES": "0"}
+    variables["PIP_REQUIRE_HASHES"] = "0"  # pip has no option that overrides its settings file
     if not os.access(_cache_folders()[0], os.W_OK):
         variables["UV_NO_CACHE"] = "1"  # unlike pip, uv fails if its cache is read-only
     try:

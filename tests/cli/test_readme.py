@@ -45,7 +45,7 @@ def run(line: str, environment: dict[str, str], folder: Path = ROOT) -> str:
     finished = subprocess.run(
         line, shell=True, cwd=folder, env=environment, capture_output=True, text=True, check=False
     )
-    assert finished.returncode == 0, f"{line}: {finished.stderr}"
+    assert finished.returncode == 0, f"{line}: {finished.stdout}{finished.stderr}"
     return finished.stdout
 
 

@@ -83,7 +83,8 @@ def test_a_new_installation_does_the_main_job(
     assert (file.startswith(str(programs.parent)), version[:5]) == (True, "3.15.")
 
     # Only the first start installs. From then on, any download would fail.
-    first = run("kvstore local up --base-port 0 2>&1", environment, home)
+    first = run("kvstore local up --base-port 0 2>&1", environment | own_settings(home), home)
+    assert not (home / "target").exists()
     assert f"Installing their packages once, in {tmp_path}/cache/kvstore/nodes-" in first
     assert "Installing" not in run("kvstore local down --delete-data 2>&1", environment, home)
     with socket.socket() as refusing:
@@ -95,6 +96,15 @@ def test_a_new_installation_does_the_main_job(
         survive_a_leader(dict(environment), home)
         run("kvstore chaos --duration 4 --faults kill --workload register", environment, home)
         run("kvstore simulate --seed 1 --profile calm", environment, home)
+
+
+def own_settings(folder: Path) -> dict[str, str]:
+    """Returns variables with settings of pip and uv that are not meant for the nodes' packages."""
+    target = folder / "target"
+    (folder / "pip.ini").write_text(f"[install]\ntarget = {target}\nrequire-hashes = true\n")
+    (folder / "uv.toml").write_text(f'[pip]\ntarget = "{target}"\npython-version = "3.15"\n')
+    variables = {"UV_COMPILE_BYTECODE": "0", "UV_REQUIRE_HASHES": "1"}  # either value can conflict
+    return {"PIP_CONFIG_FILE": str(folder / "pip.ini"), **variables}
 
 
 def survive_a_leader(environment: dict[str, str], folder: Path) -> None:

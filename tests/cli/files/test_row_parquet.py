@@ -193,7 +193,7 @@ def test_options_for_text_are_refused(path):
 def test_without_pyarrow_the_error_names_the_extra(path, monkeypatch):
     monkeypatch.delitem(sys.modules, row_parquet.__name__)
     monkeypatch.setitem(sys.modules, "pyarrow", None)
-    with pytest.raises(ConfigurationError, match="extra `parquet`: pip install pyarrow"):
+    with pytest.raises(ConfigurationError, match=r"extra `parquet` .* install pyarrow$"):
         write(path, TEXT)
     assert not list(path.parent.iterdir())
 

@@ -11,7 +11,7 @@ import pytest
 from tests.client.background import BackgroundCluster
 
 PROGRAM = """
-import asyncio, ctypes, multiprocessing, os, socket, sys, threading, time
+import asyncio, ctypes, glob, multiprocessing, os, pathlib, socket, sys, threading, time
 from random import Random
 from kvstore import AsyncClient, Client, LockLost
 
@@ -21,6 +21,15 @@ def in_child(do):
         do()
         sys.exit(0)
     assert os.waitpid(child, 0)[1] == 0
+
+def wait_until_other_threads_sleep():
+    # A bare fork would hang if one of them were waiting for the GIL, or for a core to take it.
+    quiet = 0
+    while quiet < 3:
+        time.sleep(0.07)
+        others = set(glob.glob("/proc/self/task/*")) - {f"/proc/self/task/{os.getpid()}"}
+        states = [pathlib.Path(each, "stat").read_text().rpartition(")")[2] for each in others]
+        quiet = quiet + 1 if all(each.startswith(" S") for each in states) else 0
 
 kv = Client(sys.argv[1], timeout_s=20, random=Random(1))
 kv.put("parent", "1")
@@ -74,7 +83,7 @@ def test_a_client_notices_a_fork_that_python_was_not_told_of(
         for _ in range(20): kv.increment("count")
         lock = kv.lock("lock")
         lock.acquire()
-        time.sleep(0.2)  # the client's thread must not be waiting for the GIL
+        wait_until_other_threads_sleep()
         child = ctypes.PyDLL(None).fork()  # as uWSGI does
         if child == 0:
             {first}
