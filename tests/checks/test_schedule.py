@@ -62,6 +62,15 @@ def test_slow(): sleep(1)
     assert result in run_pytest(tmp_path, {"tests/simulation/test_a.py": test}, "--timeout=0.2")
 
 
+def test_workers_collect_a_file_in_turn(tmp_path):
+    test = """
+import os, time
+os.mkdir("collecting"); time.sleep(0.5); os.rmdir("collecting")
+def test_it(): pass
+"""
+    assert "1 passed" in run_pytest(tmp_path, {"test_a.py": test}, "-p", "xdist.plugin", "-n", "2")
+
+
 def test_the_cpu_time_of_a_test_includes_its_processes(tmp_path):
     test = """
 import subprocess, sys

@@ -7,7 +7,9 @@ a core, so it can run at the lowest priority. Any other test counts as one with 
 from __future__ import annotations
 
 import inspect
+import os
 import signal
+import zlib
 from pathlib import Path
 
 import pytest
@@ -46,6 +48,20 @@ def needs_no_clock(item: pytest.Function) -> bool:
         and not inspect.iscoroutinefunction(item.function)
         and _MODULES_THAT_WAIT.isdisjoint(vars(item.module))
     )
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector):
+    """The workers of a session collect each file in turn. In a new checkout, all would otherwise
+    compile it and its imports at once, which costs three times as much as loading the bytecode."""
+    config = collector.config
+    is_shared = hasattr(config, "workerinput") and config.option.basetemp
+    if not (is_shared and isinstance(collector, pytest.Module) and hasattr(os, "lockf")):
+        return (yield)
+    with (Path(config.option.basetemp).parent / "collecting").open("wb") as locks:
+        locks.seek(zlib.crc32(collector.nodeid.encode()))  # a byte for each file
+        os.lockf(locks.fileno(), os.F_LOCK, 1)
+        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m deselects
