@@ -368,8 +368,8 @@ class _Installation:
             _say(f"installing uv in {self._folder}, to get Python {_VERSION}")
             tools = self._folder / "uv"
             self._run(sys.executable, "-m", "venv", "--without-pip", str(tools))
-            self._install(tools, tools, "uv")
-            uv = str(tools / "bin/uv")
+            self._install(tools, tools / "packages", "uv")
+            uv = str(tools / "packages/bin/uv")
         with suppress(_StepFailed):
             return self._run(uv, "python", "find", "--no-project", "--system", f"{_VERSION}+gil")
         _say(f"downloading Python {_VERSION} with uv, into {self._folder}")
@@ -415,7 +415,8 @@ class _Installation:
             options += ["--no-user", "--no-input", "--no-compile"]
         else:
             options += [f"--python-version={_VERSION}", "--no-require-hashes"]
-        self._run(*installer, *options, *self._source, *wanted, cwd=cwd)
+        # A project's settings matter only for its index.
+        self._run(*installer, *options, *self._source, *wanted, cwd="/" if self._source else cwd)
 
     def _run(self, *command: str, cwd: str | None = None) -> str:
         # If this process is killed, the program keeps the lock until it has stopped writing.
@@ -492,7 +493,8 @@ def _run(*command: str, lock: int | None = None, cwd: str | None = None) -> str:
 
 def _reason(errors: str) -> str:
     """Returns the lines of a program's error output that say why it has failed."""
-    without_logins = re.sub(r"://\S*@", "://", errors)
+    # A password may be in a URL, or in the line of a settings file that uv quotes.
+    without_logins = re.sub(r"(?m)(?<=://)\S*@|^ *\d* *\|.*", "", errors)
     lines = [line.strip() for line in without_logins.splitlines() if line.strip()]
     if "Traceback (most recent call last):" in lines:
         return lines[-1].removeprefix("AssertionError: ")

@@ -138,6 +138,7 @@ def test_callers_that_start_together_install_once(machine):
         (f"{LINK_PACKAGES}; echo 'noise\nERROR: no network' >&2; exit 1", "(ERROR: no network)"),
         ("true", "the installer's settings keep it from cryptography"),
         ("echo 'error: in https://me:secret@host' >&2; exit 2", "(error: in https://host)"),
+        ("echo 'error: at 1\n  |\n1 | url = secret' >&2; exit 2", "(error: at 1)"),
         ("echo 'WARNING: Retrying\nERROR: no version' >&2; exit 1", "cannot connect"),
     ],
 )
@@ -151,7 +152,7 @@ def test_a_failed_installation_leaves_nothing_and_its_advice_works(
     assert not (machine.folder / "cluster").exists()
 
     _again, download, from_wheels = map(shlex.split, re.findall("`(.*?)`", failed.err))
-    machine.installer_does(LINK_PACKAGES)
+    machine.installer_does(f'test "$PWD" = / && {LINK_PACKAGES}')  # away from a project's settings
     monkeypatch.chdir(machine.folder)
     Path(download[download.index("--dest") + 1]).mkdir()
     assert from_wheels[:3] == [sys.executable, "-m", "kvstore"]
@@ -303,7 +304,9 @@ def test_uv_provides_a_missing_python(machine, capsys, has_uv, can_download):
     download = f'to="${{4#*=}}/cpython/bin"; mkdir -p "$to"; ln -s "{real}" "$to/python3.14"'
     uv = machine.folder / ("bin/uv" if has_uv else "uv")
     write_script(uv, f"test $2 = install || exit 2\n{download if can_download else 'exit 2'}")
-    machine.installer_does(f'case $* in *" uv") cp "{uv}" "${{1%/*}}";; *) {LINK_PACKAGES};; esac')
+    # Like pip, it leaves out the programs if the target has a folder for them already.
+    copy = f'to="${{2#*=}}/bin"; test -d "$to" || {{ mkdir -p "$to"; cp "{uv}" "$to"; }}'
+    machine.installer_does(f'case $* in *" uv") {copy};; *) {LINK_PACKAGES};; esac')
     if can_download:
         assert prepare_nodes()
     else:

@@ -64,4 +64,4 @@ def test_options_of_files_and_of_redis_do_not_mix(command: Command, line: str, e
 
 def test_a_missing_extra_is_named(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transfer, "find_spec", lambda _name: None)
-    assert "install redis" in error_line(command("import", "redis://localhost:1"))
+    assert "install redis msgpack" in error_line(command("import", "redis://localhost:1"))
