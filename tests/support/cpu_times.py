@@ -84,7 +84,7 @@ class Writer:
             for name in ("cpu_s", "duration", "own_s")
         ]
         kind = "process" if "process" in report.keywords else "function"
-        if not all(each.passed for each in reports):
+        if not all(each.passed or hasattr(each, "wasxfail") for each in reports):
             kind = "unfinished"
         with self._path.open("a") as file:
             print(*(f"{each:8.3f}" for each in seconds), f"{kind:10}", report.nodeid, file=file)
