@@ -22,15 +22,12 @@ NOT_LOCKED: Final = ("cryptography>=46,<49;",)
 
 
 def requirements() -> list[str]:
-    """Returns the requirements of the package, its extras, all groups and both kinds of build."""
+    """Returns the requirements of the package, its extras and all groups."""
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
-    hatch = tomllib.loads((ROOT / "hatch.toml").read_text("utf-8"))
     lists = (
         settings["project"]["dependencies"],
         *settings["project"]["optional-dependencies"].values(),
         *settings["dependency-groups"].values(),
-        settings["build-system"]["requires"],
-        hatch["build"]["targets"]["wheel"]["hooks"]["mypyc"]["dependencies"],
     )
     return [each for listed in lists for each in listed if isinstance(each, str)]
 
