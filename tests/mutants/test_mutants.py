@@ -41,9 +41,11 @@ def test_a_mutant_applies_to_the_sources_and_changes_the_code(
     mutant: Mutant, sources: dict
 ) -> None:
     path, text = mutate(mutant, sources)
-    parsers = {".yml": yaml.safe_load, ".py": lambda code: ast.dump(ast.parse(code))}
-    parse = parsers.get(path.suffix, str.split)  # the others are Helm's templates
-    assert parse(text) != parse(sources[path])
+    if path.suffix == ".py":
+        assert not ast.compare(ast.parse(text), ast.parse(sources[path]))
+    else:
+        parse = yaml.safe_load if path.suffix == ".yml" else str.split  # or one of Helm's templates
+        assert parse(text) != parse(sources[path])
     assert all((ROOT / tests).exists() for tests in mutant.tests)
 
 
