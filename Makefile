@@ -115,7 +115,7 @@ CLIENT_TESTS := tests/client tests/process/keys tests/compat/test_programs.py te
 # CI runs the client's slow tests only once, on Python 3.15.
 WITHOUT_CLIENT = $(if $(CLIENT_ELSEWHERE),$(CLIENT_TESTS:%=--ignore %))
 
-test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (7 minutes)
+test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (4 minutes)
 	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) --stage quick -m 'not slow and not chaos'
 
 test-all: test test-slow test-tools ## Run test, test-slow and test-tools (50 minutes; installs 1.4 GB; needs a C compiler)
