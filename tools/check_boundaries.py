@@ -18,7 +18,8 @@ ROOT: Final = Path(__file__).parents[1]
 FEATURE_INTERFACE: Final = frozenset(
     {
         *("read", "query", "write", "write_in_background", "renew"),
-        *("wait_in_doubt", "wait_for_sent_writes", "write_progress_s", "stops_at_full_disk"),
+        *("wait_in_doubt", "wait_in_doubt_as", "wait_for_sent_writes"),
+        *("write_progress_s", "stops_at_full_disk"),
         *("partitions", "partition_of", "partitions_of"),
         *("cluster", "refresh", "adopt_map", "learn_leaders"),
         *("tickets", "check_page_backlog"),
@@ -32,7 +33,7 @@ INSIDE: Final = (
     "kvstore/client/sync/blocking_calls.py",
     "kvstore/client/sync/blocking_reads.py",
     "kvstore/client/sync/direct.py",
-    "kvstore/client/txn/piggyback.py",
+    "kvstore/client/txn/commit/piggyback.py",
 )
 
 

@@ -33,7 +33,7 @@ async def explain(
     # Only now, because this read raises the index that the client's session has seen.
     holder: Holder | None = None
     with suppress(KVStoreError):  # unknown without a leader
-        holder = await holder_of(client, key)
+        holder = await holder_of(client._core, key)
     found = explain_key(key, await client.status(), min_index, max_staleness_s)
     return {**found, "held_by": holder and _describe_holder(holder)}
 

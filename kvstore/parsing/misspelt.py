@@ -24,6 +24,7 @@ _CLI_VARIABLES: Final = (
 )
 _NOT_SETTINGS: Final = re.compile(
     r"(NET|FORM|MORE|MUTANTS|REWRITE_SCRIPTS|RELEASED_PYTHON|CHAOS_.*)=.*"  # Compose and tests
+    r"|LOCK_(NAME|FENCE|TOKEN)=.*"  # set by `kvstore lock`
     r"|(IMAGE|BACKUP_NAME|HTTP_(PORT|HOSTS)|REDIS_(PORT|PREFIX|TIMEOUT)|N[123]_PORT)=.*"
     # Kubernetes and Docker set these for services and containers whose names begin with kvstore.
     r"|(.+_)?SERVICE_(HOST|PORT(_.+)?)=.*"

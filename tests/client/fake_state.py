@@ -10,20 +10,23 @@ from typing import NamedTuple
 from kvstore.codec.change import (
     INTEGER_MAX,
     INTEGER_MIN,
+    NO_PERMIT,
     OWN_REVISION,
     Action,
     ChangeResult,
     ChangeStatus,
-    Fence,
+    LockFence,
     Mutation,
     decode_change,
     encode_change_result,
+    is_recorded,
     unpack_append,
     unpack_increment,
 )
 from kvstore.codec.command import Command, OperationKind, decode_command
 from kvstore.codec.record import Record, decode_record, encode_record
 from kvstore.codec.results import encode_results
+from kvstore.codec.steps import StepResult, StepStatus, decode_prepare, encode_step_result
 from kvstore.codec.transaction import (
     Branch,
     BranchResult,
@@ -109,11 +112,21 @@ class FakeState:
             return 0, self.data.get(key)
         if kind == OperationKind.TRANSACTION:
             return self._transact(argument)
+        if kind in (OperationKind.PREPARE, OperationKind.RESOLVE):
+            return 0, encode_step_result(self._step_of_permit(kind, argument))
         assert kind == OperationKind.CHANGE
         revision, result = self._change(key, decode_change(argument))
         if inside and result.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
             raise Refused(result)
         return revision, encode_change_result(result)
+
+    def _step_of_permit(self, kind: int, argument: bytes) -> StepResult:
+        """Grants or ends a permit, which makes no later holder wait here."""
+        if kind == OperationKind.PREPARE:
+            (holder,) = decode_prepare(argument).transaction.comparisons
+            if refusal := self._unless_holder(holder.key, int.from_bytes(holder.operand, "little")):
+                return StepResult(StepStatus.FAILED, rest=encode_change_result(refusal))
+        return StepResult(StepStatus.DONE)
 
     def _store(self, key: bytes, value: bytes, expiry_ms: int) -> int:
         self._append_history(OperationKind.PUT, key, value)
@@ -145,12 +158,18 @@ class FakeState:
     def _change(self, key: bytes, change: Mutation) -> tuple[int, ChangeResult]:
         old = self._record(key)
         if change.fence is not None and change.fence.token == OWN_REVISION:
-            change = replace(change, fence=Fence(change.fence.lock, self.revision + 1))
+            change = replace(change, fence=replace(change.fence, token=self.revision + 1))
+        elif isinstance(change.fence, LockFence) and change.fence.permit == NO_PERMIT:
+            refusal = self._unless_holder(change.fence.lock, change.fence.token)
+            if refusal is not None:
+                return 0, refusal
         refusal = self._refusal(old, change)
         if refusal is not None:
             return 0, refusal
-        if change.fence is not None and (old is not None or change.action not in _NEEDS_KEY):
-            self.fences[change.fence.lock] = change.fence.token
+        fence = change.fence
+        is_kept = fence is not None and (is_recorded(fence) or fence.lock in self.fences)
+        if is_kept and (old is not None or change.action not in _NEEDS_KEY):
+            self.fences[fence.lock] = fence.token
         previous = self.data.get(key) if change.returns_previous else None
         expiry_ms = 0 if change.ttl_ms is None else self.clock_ms + change.ttl_ms
         if change.keeps_ttl and old is not None:
@@ -171,6 +190,12 @@ class FakeState:
         value, number = self._sum(old, change)
         result = ChangeResult(ChangeStatus.DONE, number, previous)
         return self._store(key, value, expiry_ms), result
+
+    def _unless_holder(self, lock: bytes, token: int) -> ChangeResult | None:
+        record = self._record(lock)
+        holder = 0 if record is None else record.create_revision
+        refusal = ChangeResult(ChangeStatus.FENCED, holder if holder > token else 0)
+        return None if holder == token else refusal
 
     def _refusal(self, old: Record | None, change: Mutation) -> ChangeResult | None:
         """Returns the result that rejects `change`, or None if it can be applied."""

@@ -40,7 +40,7 @@ from kvstore.client.lock import lock_queue, lock_wait, renewals
 from kvstore.client.snapshot import views
 from kvstore.client.sync import background, direct
 from kvstore.client.transport import channel, connection, map_refresh, node_health, retry
-from kvstore.client.txn import lease
+from kvstore.client.txn.commit import lease
 from kvstore.client.watch import feed, poll
 from kvstore.codec import steps
 from kvstore.net.http2 import connecting, dialer, keep_alive

@@ -67,5 +67,6 @@ async def test_a_transaction_is_aborted_at_the_intent_age_limit_despite_a_longer
     resolver._host = SimpleNamespace(clock_ms=lambda _: age_ms, meta=SimpleNamespace(map=None))
     part = PartitionTransaction([], Operations(), Operations())
     intent = Intent(1, 0, Prepare(b"T" * 16, 3_600_000, b"home", part), claims_of(part))
-    await resolver._check_and_resolve(SimpleNamespace(is_leader=True), intent, is_read=False)
+    replica = SimpleNamespace(is_leader=True, state=None)
+    await resolver._check_and_resolve(replica, intent, is_read=False)
     assert aborted == aborts

@@ -27,7 +27,7 @@ def test_methods_are_listed_with_signature_and_docstring() -> None:
     assert "return_previous=False,\n" in page
     assert "#### AsyncClient.scan\n" in page
     assert "async for … in backup(" in page
-    assert "- `token`: The fencing token of the later lock holder." in page
+    assert "- `token`: The fencing token of the later lock holder, or 0 if none is known." in page
     assert "ttl: Ttl = 10.0" in page
 
 

@@ -26,7 +26,9 @@ NOT_ON_THE_PAGE = {
 
 
 def test_the_switches_are_the_planted_bugs_of_the_modeled_invariants():
-    named = {each.mutant for each in EVIDENCE if re.fullmatch(r"[EST]\d+|X2", each.invariant)}
+    named = {
+        each.mutant for each in EVIDENCE if re.fullmatch(r"[EST]\d+|X2|F[345]", each.invariant)
+    }
     assert named <= SWITCHES
     assert SWITCHES - named == set(" ".join(NOT_ON_THE_PAGE.values()).split())
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
@@ -13,6 +13,7 @@ from typing import Any
 from kvstore import AsyncClient
 from kvstore.client.dispatch.core import ENDPOINTS_MAX
 from kvstore.cluster.ids import PartitionId, group_of
+from kvstore.cluster.levels import BASE_LEVEL
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
 from kvstore.net.methods import Method
@@ -162,10 +163,12 @@ class _Gate:
 
 
 @contextmanager
-def a_stage(*, seed: int = 1, **settings: object) -> Iterator[Stage]:
-    """Yields a running stage."""
+def a_stage(*, seed: int = 1, old_nodes: Sequence[str] = (), **settings: object) -> Iterator[Stage]:
+    """Yields a running stage. The `old_nodes` announce the level of the previous release."""
     stage = Stage(a_cluster(Kernel(seed, RunTrace()), None, **settings))
     try:
+        for name in old_nodes:
+            stage.cluster.machines[name].level = BASE_LEVEL
         for node in stage.cluster.machines.values():
             node.start()
         stage.wait(6.0)

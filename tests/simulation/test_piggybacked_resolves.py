@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.client.txn.piggyback import WAIT_S_MAX
+from kvstore.client.txn.commit.piggyback import WAIT_S_MAX
 from kvstore.codec.command import OperationKind
 from tests.simulation.stage import a_stage, key_in
 from tests.simulation.test_large_transactions import (

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore import OutcomeUnknown, Put, TransactionConflict
-from kvstore.client.txn import two_phase
+from kvstore.client.txn.commit import two_phase
 from kvstore.client.txn.resolve import txn_statuses_of
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb

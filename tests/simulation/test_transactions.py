@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvstore.client.txn import two_phase
+from kvstore.client.txn.commit import two_phase
 from kvstore.codec.steps import TxnStatus, TxnStatusKind
 from kvstore.proof.simulation import limits
 from kvstore.proof.simulation.faults import PROFILES

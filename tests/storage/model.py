@@ -12,8 +12,11 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from kvstore.codec.change import (
+    NO_PERMIT,
+    PERMIT,
     Action,
     ChangeStatus,
+    LockFence,
     Mutation,
     append_operand,
     bounded_increment_operand,
@@ -22,9 +25,10 @@ from kvstore.codec.change import (
 )
 from kvstore.codec.record import Record
 from kvstore.codec.steps import StepStatus
-from kvstore.codec.transaction import Branch, Comparison, RangeCheck
+from kvstore.codec.transaction import Branch, Comparison, RangeCheck, Subject
 
 DONE, HELD = ChangeStatus.DONE, ChangeStatus.HELD
+LOCK_VALUE = b"12345678\xfflck\0id:"
 OPERANDS = {
     Action.PUT: [b"", b"1", b"-9", b"x"],
     Action.DELETE: [b""],
@@ -121,7 +125,18 @@ def intent_name(name, piece):
 
 
 def keys_in(part):
-    return {each.key for each in (*part.comparisons, *part.then, *part.otherwise)}
+    """The keys that `part` locks. A permit locks none."""
+    compared = [each for each in part.comparisons if each.subject is not Subject.HOLDER]
+    return {each.key for each in (*compared, *part.then, *part.otherwise)}
+
+
+def permits_in(part):
+    holders = [each for each in part.comparisons if each.subject is Subject.HOLDER]
+    return [(each.key, int.from_bytes(each.operand, "little")) for each in holders]
+
+
+def is_recorded(fence):
+    return not isinstance(fence, LockFence) or fence.is_recorded
 
 
 def is_in_ranges(key, ranges):
@@ -131,6 +146,12 @@ def is_in_ranges(key, ranges):
 def fences_in(operation):
     """Returns the distinct fences of `operation`, in order."""
     return list(dict.fromkeys(filter(None, (each.change.fence for each in writes_in(operation)))))
+
+
+def claimed_by(part):
+    """Returns the locks and tokens that a step with `part` claims."""
+    fences = [(each.lock, each.token) for each in fences_in(part) if is_recorded(each)]
+    return list(dict.fromkeys(fences))
 
 
 @dataclass
@@ -164,6 +185,7 @@ class Partition:
     clock_ms: int = 0
     index: int = 0
     rules: int = 0
+    is_step: bool = False
 
     def apply(self, operation):
         """Applies one operation and returns the status of its result."""
@@ -181,7 +203,7 @@ class Partition:
         """Whether a client that is unaware of intents has to retry `operation`."""
         keys = keys_in(operation) if isinstance(operation, Part) else {operation.key}
         fences = fences_in(operation) if self.rules else []
-        return any(map(self._is_held, keys)) or any(map(self._waits, fences))
+        return any(map(self._is_held, keys)) or any(self._waits(x.lock, x.token) for x in fences)
 
     def read_only_positions(self, operations):
         """The operations for which a command is refused: those that the first prefix forbids."""
@@ -214,20 +236,50 @@ class Partition:
         return any(key in intent.written for intent in self.intents.values())
 
     def _tokens(self, lock):
-        found = [fences_in(intent.part) for intent in self.intents.values()]
-        return [[each.token for each in fences if each.lock == lock] for fences in found]
+        found = [claimed_by(each.part) + permits_in(each.part) for each in self.intents.values()]
+        return [[token for name, token in claims if name == lock] for claims in found]
 
-    def _follows_older(self, fence):
-        return any(tokens and tokens[-1] < fence.token for tokens in self._tokens(fence.lock))
+    def _follows_older(self, lock, token):
+        return any(tokens and tokens[-1] < token for tokens in self._tokens(lock))
 
-    def _waits(self, fence):
+    def _waits(self, lock, token):
         if not self.rules:
-            return self._follows_older(fence)
-        return any(each != fence.token for tokens in self._tokens(fence.lock) for each in tokens)
+            return self._follows_older(lock, token)
+        return any(each != token for tokens in self._tokens(lock) for each in tokens)
+
+    def _unless_holder(self, lock, token):
+        if self._is_written(lock):
+            return HELD
+        record = self.records.get(lock)
+        if record and 0 < record.expiry_ms <= self.clock_ms and not self._is_held(lock):
+            record = None
+        return None if record and record.create_revision == token else ChangeStatus.FENCED
+
+    def _unless_permitted(self, name, start_index):
+        has_lapsed = name in self.txn_statuses or start_index < self.min_start_index
+        return ChangeStatus.LAPSED if has_lapsed else None
+
+    def _fence_refusal(self, fence):
+        lock, token, refusal = fence.lock, fence.token, None
+        if self._highest_token(lock) > token:
+            return ChangeStatus.FENCED
+        if not isinstance(fence, LockFence):
+            holder = self.records.get(lock) if self.rules >= 2 else None
+            if holder and holder.value.startswith(LOCK_VALUE) and holder.create_revision > token:
+                return ChangeStatus.FENCED
+        elif self.is_step:
+            if not fence.is_recorded:
+                return None
+        elif fence.permit == NO_PERMIT:
+            refusal = self._unless_holder(lock, token)
+        else:
+            refusal = self._unless_permitted(*PERMIT.unpack(fence.permit))
+        return refusal or (HELD if self._waits(lock, token) else None)
 
     # Single keys
 
     def _make(self, key, value, expiry_ms, fence):
+        """`fence` is None unless its token is to be recorded."""
         self.made.append((key, value, expiry_ms, fence))
         self.revision += key is not None
         old = self.records.pop(key, None)
@@ -249,10 +301,8 @@ class Partition:
         old, fence = self.records.get(key), change.fence
         if self._is_held(key):
             return HELD
-        if fence and self._highest_token(fence.lock) > fence.token:
-            return ChangeStatus.FENCED
-        if fence and self._waits(fence):
-            return HELD
+        if fence and (refusal := self._fence_refusal(fence)):
+            return refusal
         fails = (
             (change.if_absent and old)
             or change.if_revision not in (None, old.mod_revision if old else 0)
@@ -264,10 +314,12 @@ class Partition:
         if refusal := self._refusal(key, change):
             return refusal
         old, action = self.records.get(key), change.action
-        value, expiry_ms = change.operand, 0
+        value, expiry_ms, fence = change.operand, 0, change.fence
+        if fence and not is_recorded(fence) and (self.is_step or fence.lock not in self.fences):
+            fence = None
         if action in (Action.DELETE, Action.TOUCH):
             if old is None:
-                self._make(None, None, 0, change.fence)
+                self._make(None, None, 0, fence)
                 return ChangeStatus.ABSENT
             value = None if action is Action.DELETE else old.value
         elif action in (Action.INCREMENT, Action.BOUNDED_INCREMENT):
@@ -291,7 +343,7 @@ class Partition:
             expiry_ms = self.clock_ms + change.ttl_ms
         elif old and action not in (Action.PUT, Action.DELETE, Action.TOUCH):
             expiry_ms = old.expiry_ms
-        self._make(key, value, expiry_ms, change.fence)
+        self._make(key, value, expiry_ms, fence)
         return DONE
 
     def _get(self, key):
@@ -328,11 +380,11 @@ class Partition:
                     return False
         return (len(revisions), max(revisions, default=0)) == (check.count, check.revision)
 
-    def _tried(self, operations, clock_ms):
+    def _tried(self, operations, clock_ms, *, is_step=False):
         """Returns the writes that `operations` would make, or None if one is rejected."""
         trial = copy(self)
         trial.records, trial.fences = dict(self.records), dict(self.fences)
-        trial.made, trial.clock_ms = list(self.made), clock_ms
+        trial.made, trial.clock_ms, trial.is_step = list(self.made), clock_ms, is_step
         if all(trial.apply(each) in (DONE, ChangeStatus.ABSENT) for each in operations):
             return trial.made[len(self.made) :]
         return None
@@ -354,15 +406,21 @@ class Partition:
         return (
             any(self._is_held(each.key) for each in writes_in(part))
             or any(map(self._is_written, keys_in(part)))
-            or any(map(self._follows_older, fences_in(part)))
+            or any(self._follows_older(*each) for each in claimed_by(part))
             or self._has_writer_in(part.ranges, own)
         )
 
     def _checked(self, part, clock_ms):
         """The status of a prepare or commit of `part`, and its writes."""
-        if not self._compares(part.comparisons):
-            return StepStatus.CHANGED, None
-        writes = self._tried(part.then, clock_ms)
+        for each in part.comparisons:
+            if each.subject is not Subject.HOLDER:
+                if not self._compares([each]):
+                    return StepStatus.CHANGED, None
+                continue
+            ((lock, token),) = permits_in(Part([each], []))
+            if self._highest_token(lock) > token or self._unless_holder(lock, token):
+                return StepStatus.FAILED, None
+        writes = self._tried(part.then, clock_ms, is_step=True)
         return StepStatus.FAILED if writes is None else StepStatus.DONE, writes
 
     def _is_in_order(self, name, piece):

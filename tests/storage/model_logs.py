@@ -6,8 +6,11 @@ from struct import pack
 
 from kvstore.codec import steps
 from kvstore.codec.change import (
+    NO_PERMIT,
+    PERMIT,
     Action,
     Fence,
+    LockFence,
     Mutation,
     encode_change,
 )
@@ -28,10 +31,12 @@ from tests.storage.apply.partition import operations
 
 KEYS = [b"a", b"b", b"c", b"d"]
 LOCKS = [b"lock", b"lock", b"lock", b"other lock"]
+HELD_LOCK = KEYS[0]
+"""A lock whose key is in this partition, where any write may acquire or release it."""
 NAMES = [letter * 16 for letter in (b"T", b"U", b"V")]
 VALUES = model.OPERANDS[Action.PUT]
 FEATURES = ["conditions", "counters", "TTLs", "fences", "transactions", "commits", "comparisons"]
-FEATURES += ["restores", "ranges", "read-only", "pieces"]
+FEATURES += ["restores", "ranges", "read-only", "pieces", "locks"]
 
 
 class OperationGenerator:
@@ -72,7 +77,39 @@ class OperationGenerator:
         if self._uses("fences", 0.7):
             seen = self._partition.fences.get(LOCKS[0], 1)
             change.fence = Fence(choice(LOCKS), max(1, seen + choice([-1, 0, 0, 1, 1, 2])))
+        if self._partition.rules and self._uses("locks", 0.7):
+            if key == HELD_LOCK and action is Action.PUT and self._uses("locks", 0.7):
+                change.operand = model.LOCK_VALUE
+            change.fence = self._fence_of_a_holder() if key in self._fenced_keys() else None
         return model.Write(key, change)
+
+    def _fenced_keys(self):
+        return KEYS if HELD_LOCK in self._partition.records else KEYS[1:]
+
+    def _token(self):
+        """Returns the token of the lock's holder, or a similar one."""
+        record = self._partition.records.get(HELD_LOCK)
+        token = record.create_revision if record else self._partition.revision
+        return max(1, token + self._random.choice([0, 0, 0, 0, -1, 1]))
+
+    def _fence_of_a_holder(self):
+        random, token = self._random, self._token()
+        if self._partition.rules < 2 or random.random() < 0.15:
+            return Fence(HELD_LOCK, token)
+        permit = PERMIT.pack(random.choice(NAMES), random.choice([0, self._partition.index]))
+        permit = random.choice([NO_PERMIT, NO_PERMIT, permit])
+        return LockFence(HELD_LOCK, token, random.random() < 0.1, permit)
+
+    def _step_part(self):
+        """Returns the part of a prepare or commit, perhaps with a permit."""
+        part = self.part()
+        if self._partition.rules < 2 or not self._uses("locks", 0.6):
+            return part
+        permit = Comparison(
+            HELD_LOCK, Subject.HOLDER, Relation.EQUAL, number_operand(self._token())
+        )
+        then = self._random.choice([part.then, []])
+        return part._replace(comparisons=[*part.comparisons, permit], then=then)
 
     def part(self):
         random = self._random
@@ -110,10 +147,10 @@ class OperationGenerator:
     def _prepare(self, name):
         """Returns a prepare, or a piece that is usually the next one and has keys of its own."""
         if not (self._partition.rules and self._uses("pieces", 0.8)):
-            return model.Prepare(name, self.part())
+            return model.Prepare(name, self._step_part())
         pieces, choice = self._partition.pieces_of(name), self._random.choice
         last = pieces[-1].piece if pieces else 0
-        part = self.part()
+        part = self._step_part()
         free = [each for each in part.then if not self._partition._is_held(each.key)]
         part = choice([part, part._replace(then=free), part._replace(then=[])])
         return model.Prepare(name, part, max(1, last + choice([1] * 6 + [-1, 0, 2])))
@@ -128,7 +165,7 @@ class OperationGenerator:
     def _commit(self, name):
         choice = self._random.choice
         start_index = choice([0, self._partition.index])
-        return model.Commit(name, self.part(), start_index, choice([0, 1, steps.WRITES_MAX]))
+        return model.Commit(name, self._step_part(), start_index, choice([0, 1, steps.WRITES_MAX]))
 
     def _expire(self):
         key = self._random.choice(KEYS)

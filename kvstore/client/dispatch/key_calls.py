@@ -15,6 +15,11 @@ from kvstore.client.dispatch.sections import Section
 from kvstore.cluster.ids import PartitionId
 
 
+class NeedsEventLoop(Exception):
+    """A call that a thread has begun has sent nothing, and must begin again on the event loop: the
+    client has not connected yet, or the write needs a permit."""
+
+
 class SwitchToEventLoop:
     """Awaiting this suspends a step that `BackgroundLoop.start_here` runs in the calling thread.
     The step resumes on the thread of the event loop."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from kvstore.client.txn.parts import TxnPart
+from kvstore.client.txn.commit.parts import TxnPart
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results

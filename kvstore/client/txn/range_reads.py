@@ -16,8 +16,8 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import ProvisionalScans
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.txn.commit.parts import TxnPart, anchor_of, check_limit
 from kvstore.client.txn.pacing import TxnDeadline
-from kvstore.client.txn.parts import TxnPart, anchor_of, check_limit
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.record import HEADER_BYTES, Record

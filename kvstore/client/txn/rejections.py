@@ -6,8 +6,8 @@ The caller may get that error only if the write failed at a moment at which all 
 
 from __future__ import annotations
 
-from kvstore.client.txn.parts import TxnPart, TxnParts
-from kvstore.client.txn.two_phase import changed_key_error
+from kvstore.client.txn.commit.parts import TxnPart, TxnParts
+from kvstore.client.txn.commit.two_phase import changed_key_error
 from kvstore.codec.change import Action, ChangeStatus, Mutation, action_of, apply_change
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import Record

@@ -6,8 +6,8 @@ import asyncio
 from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.txn.commit.two_phase import TwoPhaseCommit
 from kvstore.client.txn.key_queue import KeyQueues, KeyQueueTurn
-from kvstore.client.txn.two_phase import TwoPhaseCommit
 from kvstore.errors import (
     ConditionFailed,
     CounterOverflow,

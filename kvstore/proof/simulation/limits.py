@@ -14,7 +14,7 @@ from random import Random
 from types import ModuleType
 from typing import Any, Final
 
-from kvstore.client.txn import lease, two_phase
+from kvstore.client.txn.commit import lease, two_phase
 from kvstore.client.txn.large import pieces
 from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot

@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kvstore.cluster.ids import META_GROUP
+from kvstore.cluster.levels import EXACT_FENCES
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.messages import AppendRequest, EntryKind
-from kvstore.codec.change import ACTIONS, Action, action_of
-from kvstore.codec.command import OPERATIONS, Command, OperationKind, decode_command
+from kvstore.codec.change import ACTIONS, LockFence, decode_change
+from kvstore.codec.command import OPERATIONS, Command, OperationKind, decode_command, rules_at
 from kvstore.codec.peer.scrub import is_mark
-from kvstore.codec.steps import decode_commit, decode_prepare
-from kvstore.codec.transaction import decode_transaction
+from kvstore.codec.steps import transaction_in
+from kvstore.codec.transaction import Subject
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.peer import decode_peer_batch
@@ -62,28 +63,25 @@ def _unknown_at_level(message: pb.Round, level: int) -> Iterator[str]:
 
 
 def _unknown_in_command(command: Command, level: int) -> Iterator[str]:
+    if command.rules > rules_at(level):
+        yield f"a command with rules {command.rules}"
     for kind, argument in zip(command.kinds, command.arguments, strict=True):
-        if OPERATIONS[kind].level > level:
-            yield f"an operation of kind {kind}"
-        for action in _actions_of(kind, argument):
-            if ACTIONS[action].level > level:
-                yield f"a change with action {action.value}"
+        yield from _unknown_in_operation(kind, argument, level)
 
 
-def _actions_of(kind: int, argument: bytes) -> Iterator[Action]:
-    """Yields the actions of the changes in an operation, also of those inside a transaction."""
-    match kind:
-        case OperationKind.CHANGE:
-            yield action_of(argument)
-            return
-        case OperationKind.TRANSACTION:
-            transaction = decode_transaction(argument)
-        case OperationKind.PREPARE:
-            transaction = decode_prepare(argument).transaction
-        case OperationKind.COMMIT:
-            transaction = decode_commit(argument).transaction
-        case _:
-            return
-    for branch in (transaction.then, transaction.otherwise):
-        for operation in zip(branch.kinds, branch.arguments, strict=True):
-            yield from _actions_of(*operation)
+def _unknown_in_operation(kind: int, argument: bytes, level: int) -> Iterator[str]:
+    if OPERATIONS[kind].level > level:
+        yield f"an operation of kind {kind}"
+    if kind == OperationKind.CHANGE:
+        change = decode_change(argument)
+        if ACTIONS[change.action].level > level:
+            yield f"a change with action {change.action.value}"
+        if isinstance(change.fence, LockFence) and level < EXACT_FENCES:
+            yield "a change with an exact fence"
+    elif (transaction := transaction_in(kind, argument)) is not None:
+        subjects = [each.subject for each in transaction.comparisons]
+        if Subject.HOLDER in subjects and level < EXACT_FENCES:
+            yield "a comparison of a lock's holder"
+        for branch in (transaction.then, transaction.otherwise):
+            for inner, its_argument in zip(branch.kinds, branch.arguments, strict=True):
+                yield from _unknown_in_operation(inner, its_argument, level)

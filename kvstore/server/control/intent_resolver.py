@@ -3,8 +3,9 @@
 A prepared transaction leaves an *intent*, its locks and pending writes, in a partition. For each
 lingering intent, the leader asks the transaction's primary partition for the outcome, and resolves
 (applies or discards) the intent accordingly. If the transaction is still undecided after its
-timeout, and its client has stopped renewing its lease, the primary is told to abort it. The leader
-of a primary partition deletes a transaction's status once no partition needs it.
+timeout, and its client has stopped renewing its lease, the primary is told to abort it. So it is
+if the transaction is fenced by a lock that it has lost. The leader of a primary partition deletes a
+transaction's status once no partition needs it.
 
 Clients do all this themselves right after a commit, so there is usually nothing to do here.
 
@@ -24,6 +25,7 @@ from kvstore.client.txn.resolve import abort, txn_statuses_of
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index, group_of
 from kvstore.codec.command import OperationKind, encode_command
+from kvstore.codec.record import version_and_create_revision
 from kvstore.codec.routing import partition_for
 from kvstore.codec.steps import (
     HOLD_MS_MAX,
@@ -258,11 +260,13 @@ class IntentResolver:
     async def _abort_if_overdue(
         self, replica: Replica, intent: Intent, txn_status: TxnStatus | None
     ) -> TxnStatus | None:
-        """Aborts the transaction of `intent` if it has held its keys for too long. `txn_status`
-        says that it is undecided. Returns the latest status that is known."""
+        """Aborts the transaction of `intent` if it has held its keys for too long, or has lost the
+        lock that fences it. `txn_status` says that it is undecided. Returns the latest status that
+        is known."""
         age_ms = self._host.clock_ms(replica) - intent.clock_ms if replica.is_leader else 0
         is_leased = txn_status is not None and txn_status.kind is TxnStatusKind.LEASED
-        if age_ms < (HOLD_MS_MAX if is_leased else intent.step.abort_after_ms):
+        may_go_on = age_ms < HOLD_MS_MAX and not _has_lost_its_lock(replica, intent)
+        if may_go_on and (is_leased or age_ms < intent.step.abort_after_ms):
             return txn_status
         # A renewal may be in the primary's log already, behind entries that commit slowly.
         step = intent.step
@@ -272,7 +276,7 @@ class IntentResolver:
                 step.primary,
                 step.id,
                 _REQUEST_TIMEOUT_S,
-                unless_leased=age_ms < HOLD_MS_MAX,
+                unless_leased=may_go_on,
             )
         return txn_status
 
@@ -478,11 +482,23 @@ def _first_intent(replica: Replica, txn_id: bytes) -> Intent | None:
     return None if replica.state is None else replica.state.intents.first_of(txn_id)
 
 
+def _has_lost_its_lock(replica: Replica, intent: Intent) -> bool:
+    """Returns whether the transaction of `intent` has a permit from a lock that has been released
+    or has expired since. The lock's next holder then waits for that transaction."""
+    if (state := replica.state) is None or not replica.is_leader:
+        return False
+    for lock, token in state.intents.permits_of(intent.step.id):
+        (stored,) = state.get_unexpired([lock])
+        if stored is None or version_and_create_revision(stored)[1] != token:
+            return True
+    return False
+
+
 def _transactions_in(replicas: Sequence[Replica]) -> list[tuple[Replica, Intent]]:
     """Returns the intent, or the first piece, of each transaction prepared in `replicas`."""
     return [
         (replica, intent)
         for replica in replicas
         if replica.state is not None
-        for intent in replica.state.intents.transactions()
+        for intent in replica.state.intents.transactions_on_keys()
     ]

@@ -514,10 +514,10 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         ),
         gauge(
             "kvstore_lock_records",
-            "Records of [fencing tokens](../use/locks.md#what-a-lock-leaves-behind) on this node,"
+            "Records of [hand-made fences](../use/locks.md#hand-made-fences) on this node,"
             " as counted by the scrubs since its start.",
             lambda sources: sum(sources.this_node.host.parts.scrubber.lock_records.values()),
-            alert_when="It keeps growing: a program makes up new names for locks.",
+            alert_when="It keeps growing: a program makes up new names for such fences.",
         ),
         gauge(
             "kvstore_rebuilds",

@@ -490,7 +490,7 @@ class Host:
         """
         if not self.admission.may_commit(replica):
             raise ProposalRefused("no majority is within reach that can store it")
-        index = replica.core.propose(with_rules(command))
+        index = replica.core.propose(with_rules(command, self.meta.rules))
         self._scheduler.mark_dirty(replica)
         return index
 

@@ -28,7 +28,7 @@ def test_one_write_acquires_the_lock_and_fences_out_the_former_holder(stage):
     holder.run(holder.kv.cluster_map())
     holder.run(new.acquire())
     assert writes_of(holder) == 1
-    with pytest.raises(Fenced, match=f"with token {new.token},"):
+    with pytest.raises(Fenced, match=f"with token {new.token};"):
         former.run(former.kv.put("{a}data", "late", fence=fence))
     holder.run(holder.kv.put("{a}data", "new", fence=new.fence))
 

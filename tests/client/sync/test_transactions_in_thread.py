@@ -8,7 +8,7 @@ import pytest
 
 from kvstore import Client, NotANumber
 from kvstore.client.sync import handover
-from kvstore.client.txn.two_phase import TwoPhaseCommit
+from kvstore.client.txn.commit.two_phase import TwoPhaseCommit
 from tests.client.sync.test_blocking_calls import lost, unanswered, wire  # noqa: F401 - a fixture
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore import ConditionFailed, Fenced, NotANumber, Record, TransactionConflict
-from kvstore.client.txn.parts import TxnPart
+from kvstore.client.txn.commit.parts import TxnPart
 from kvstore.client.txn.rejections import explain_rejection, is_permanent, let_conditions_decide
 from kvstore.codec.limits import Limits
 from kvstore.errors import condition_failed

@@ -290,7 +290,7 @@ def test_a_directory_of_another_node_is_refused() -> None:
 
 def test_a_directory_of_a_newer_format_is_refused() -> None:
     files = made(replace(NEW, level=LEVEL + 1))
-    assert_refused(files, "has format 12, and this release knows only 11: start")
+    assert_refused(files, "has format 13, and this release knows only 12: start")
 
 
 def test_the_format_rises_with_the_clusters_level() -> None:

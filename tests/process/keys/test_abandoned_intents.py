@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, LocalCluster, Stale
-from kvstore.client.txn import two_phase
-from kvstore.client.txn.two_phase import TwoPhaseCommit
+from kvstore.client.txn.commit import two_phase
+from kvstore.client.txn.commit.two_phase import TwoPhaseCommit
 from kvstore.codec.backup import decode_rows
 from kvstore.codec.record import record_value
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster, Put, Receipt
-from kvstore.client.txn.two_phase import TwoPhaseCommit
+from kvstore.client.txn.commit.two_phase import TwoPhaseCommit
 from tests.client.cache.test_near_cache import cached
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]

@@ -22,7 +22,7 @@ from kvstore import (
     TransactionResult,
 )
 from kvstore.client.txn import state
-from kvstore.client.txn.two_phase import TwoPhaseCommit
+from kvstore.client.txn.commit.two_phase import TwoPhaseCommit
 from tests.support.usage import another_client
 
 pytestmark = pytest.mark.process

@@ -171,11 +171,11 @@ async def test_an_intent_does_not_reveal_the_other_keys_of_its_transaction(
     async with own_cluster.client("root") as root, own_cluster.client("alice") as alice:
         dispatcher, deadline_s = await root._core.begin(None)
         await dispatcher.write(OperationKind.PREPARE, b"app/1", encode_prepare(step), deadline_s)
-        holder = await holder_of(alice, b"app/1")
+        holder = await holder_of(alice._core, b"app/1")
         assert holder is not None
         assert holder.primary == dispatcher.partition_of(b"secret/home")
         assert holder.name != step.id
-        await denied(holder_of(alice, b"web/1"))
+        await denied(holder_of(alice._core, b"web/1"))
 
 
 async def test_nodes_abort_a_transaction_that_its_client_abandoned(cluster: AuthCluster) -> None:
@@ -185,10 +185,10 @@ async def test_nodes_abort_a_transaction_that_its_client_abandoned(cluster: Auth
         await root.put("app/1", "kept")
         dispatcher, deadline_s = await root._core.begin(None)
         await dispatcher.write(OperationKind.PREPARE, b"app/1", encode_prepare(step), deadline_s)
-        assert await holder_of(alice, b"app/1") is not None
+        assert await holder_of(alice._core, b"app/1") is not None
         assert await alice.get("app/1") == b"kept"
         async with asyncio.timeout(20):
-            while await holder_of(alice, b"app/1") is not None:
+            while await holder_of(alice._core, b"app/1") is not None:
                 await asyncio.sleep(0.05)
 
 

@@ -10,7 +10,7 @@ from types import ModuleType
 
 import pytest
 
-from kvstore.client.txn import two_phase
+from kvstore.client.txn.commit import two_phase
 from kvstore.proof.simulation import limits
 from tools.mutants.planting import ROOT, read_sources
 

@@ -13,7 +13,7 @@ import pytest
 
 from benchmarks.redis.applications.workloads import WORKLOADS
 from kvstore import AsyncClient, LocalCluster
-from kvstore.client.txn.parts import anchor_of
+from kvstore.client.txn.commit.parts import anchor_of
 from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.local.plan import HOST
 from tests.redis.libraries.test_job_queues import needs_bullmq

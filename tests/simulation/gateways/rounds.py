@@ -11,7 +11,7 @@ from functools import partial
 from random import Random
 from unittest.mock import patch
 
-from kvstore.client.txn import two_phase
+from kvstore.client.txn.commit import two_phase
 from kvstore.client.txn.large import pieces
 from kvstore.codec.routing import partition_for
 from kvstore.gateways.redis.tree.layout import PAGES

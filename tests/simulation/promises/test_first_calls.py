@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from kvstore import Compare, Get, Put
-from kvstore.client.txn import two_phase
+from kvstore.client.txn.commit import two_phase
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.simulation import run as simulation
 from kvstore.proof.simulation.clients import worker

@@ -8,8 +8,8 @@ import pytest
 
 from kvstore import OutcomeUnknown
 from kvstore.client.scan import range_ops
+from kvstore.client.txn.commit.two_phase import TwoPhaseCommit
 from kvstore.client.txn.state import TxnState
-from kvstore.client.txn.two_phase import TwoPhaseCommit
 from kvstore.operations.operation import revision_of_write
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.simulation.clients import worker

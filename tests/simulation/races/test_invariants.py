@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from kvstore.client.txn import two_phase
+from kvstore.client.txn.commit import two_phase
 from kvstore.server.control import intent_resolver
 from tests.simulation.races import calls as c
 from tests.simulation.races import faults as f

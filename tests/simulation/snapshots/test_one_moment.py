@@ -8,7 +8,7 @@ import pytest
 
 from kvstore import Get, Put
 from kvstore.client.snapshot.views import SnapshotViews
-from kvstore.client.txn import two_phase
+from kvstore.client.txn.commit import two_phase
 from kvstore.client.txn.resolve import abort
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb

@@ -40,7 +40,7 @@ from tests.storage.apply.test_determinism import (
     interrupted,
 )
 from tests.storage.commands import apply_commands
-from tests.storage.model_logs import FEATURES, KEYS, LOCKS, OperationGenerator, encoded
+from tests.storage.model_logs import FEATURES, HELD_LOCK, KEYS, LOCKS, OperationGenerator, encoded
 
 ENTRIES = 40
 EXAMPLES = int(os.environ.get("KVSTORE_MODEL_EXAMPLES", "250"))
@@ -84,7 +84,7 @@ class ReplicaWithModel:
             knows_intents=knows_intents,
         )
         data = with_clock(data, self.model.clock_ms)
-        data = with_rules(data) if self.model.rules else data
+        data = with_rules(data, self.model.rules)
         result = self.append(data)
         if not knows_intents and any(map(self.model.is_blocked, drawn)):
             assert decode_results(result).outcome is CommandOutcome.WINDOW_FULL
@@ -137,7 +137,8 @@ class ReplicaWithModel:
         state, expected = self.state, self.model
         stored = zip(KEYS, state.get_many(KEYS), strict=True)
         assert {key: decode_record(each) for key, each in stored if each} == expected.records
-        assert state.fence_tokens(LOCKS) == [expected.fences.get(lock) for lock in LOCKS]
+        locks = [*LOCKS, HELD_LOCK]
+        assert state.fence_tokens(locks) == [expected.fences.get(lock) for lock in locks]
         assert {name for name, _ in state.intents.items()} == expected.intents.keys()
         assert {
             name for name, _ in state.txn_statuses.transactions()
@@ -152,11 +153,11 @@ class ReplicaWithModel:
 
 
 def played(seed, features, marked_from):
-    """Returns a replica and its model after a random log whose entries carry the new rules version
-    from position `marked_from` on."""
+    """Returns a replica and its model after a random log whose entries carry rules 1 from
+    position `marked_from` on, and the latest rules ten entries later."""
     twins = ReplicaWithModel(Random(seed), features)
     for place in range(ENTRIES):
-        twins.model.rules = RULES if place >= marked_from else 0
+        twins.model.rules = RULES if place >= marked_from + 10 else int(place >= marked_from)
         twins.next_entry()
     for name, intent in list(twins.model.intents.items()):
         twins.command([model.Resolve(name[:ID_BYTES], intent.number, 1)])
@@ -177,6 +178,12 @@ def test_a_replica_matches_the_model(seed, features, marked_from):
 def test_the_pieces_of_large_transactions_match_the_model(features):
     for seed in range(EXAMPLES // 8):
         check_log(seed, {"pieces", "transactions", *features}, 0)
+
+
+@pytest.mark.parametrize("features", [{"commits"}, {"TTLs", "pieces"}, set(FEATURES)])
+def test_exact_fences_and_permits_match_the_model(features):
+    for seed in range(EXAMPLES // 5):
+        check_log(seed, {"locks", "transactions", *features}, 0)
 
 
 def check_log(seed, features, marked_from):

@@ -15,10 +15,10 @@ from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.outcomes import gather_all
 from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import KEYS_AT_ONCE, SnapshotViews
+from kvstore.client.txn.commit.parts import TxnPart, TxnParts, fits_log_entries
+from kvstore.client.txn.commit.two_phase import changed_key_error, changed_range_error
 from kvstore.client.txn.pacing import RequestWindow, TxnDeadline, slices_of
-from kvstore.client.txn.parts import TxnPart, TxnParts, fits_log_entries
 from kvstore.client.txn.range_reads import PAGE_BYTES_MAX, PAGE_KEYS_MAX
-from kvstore.client.txn.two_phase import changed_key_error, changed_range_error
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.scan import Scan

@@ -6,7 +6,8 @@ from kvstore.codec.change import Fence
 from kvstore.errors import BatchFailed, KVStoreError
 from kvstore.proof.judge.call import AccessAction, AtomicScope, Feature, KeyAccess, MixedCall
 from kvstore.proof.workloads.mixed.actor import Actor
-from kvstore.proof.workloads.mixed.writes import draw_fence, draw_write, plain_put
+from kvstore.proof.workloads.mixed.locks import draw_fence
+from kvstore.proof.workloads.mixed.writes import draw_write, plain_put
 
 PAGE_TIMEOUTS_S: tuple[float | None, ...] = (None,)
 """The timeouts of range deletes. The simulator adds short ones, which fail without any fault."""

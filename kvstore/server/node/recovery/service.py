@@ -228,7 +228,7 @@ class RecoveryService:
         return replace(copy, intents=(*self._intents(state),), commits=(*self._commits(state),))
 
     def _intents(self, state: PartitionState) -> Iterator[TransactionPart]:
-        for intent in state.intents.transactions():
+        for intent in state.intents.transactions_on_keys():
             key = next(iter((*intent.claims.written, *intent.claims.read)), b"")
             primary = self._partition(intent.step.primary)
             yield TransactionPart(

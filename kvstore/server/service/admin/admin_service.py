@@ -174,7 +174,7 @@ class AdminService:
             weight=this_node.weight,
             access_epoch=host.meta.access.epoch,
             open_transactions=sum(
-                len(replica.state.intents.transactions())
+                len(replica.state.intents.transactions_on_keys())
                 for replica in host.replicas.values()
                 if replica.is_leader and replica.state is not None
             ),

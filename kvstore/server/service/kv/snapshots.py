@@ -183,7 +183,8 @@ class SnapshotCalls:
 def _has_transactions(snapshot: LocalSnapshot) -> bool:
     """Returns whether a transaction may be prepared in a partition of `snapshot`."""
     return any(
-        each.state is None or each.state.intents.transactions() for each in snapshot.replicas
+        each.state is None or each.state.intents.transactions_on_keys()
+        for each in snapshot.replicas
     )
 
 

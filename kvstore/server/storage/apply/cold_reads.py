@@ -24,6 +24,7 @@ from kvstore.codec.transaction import (
     RANGE_KEYS_MAX,
     PartitionTransaction,
     RangeCheck,
+    Subject,
 )
 from kvstore.server.storage.apply.header_cache import HeaderCache
 from kvstore.server.storage.state.partition_state import PartitionState
@@ -176,6 +177,7 @@ class _Footprint:
     def __init__(self, state: PartitionState, commands: Sequence[Command | None]) -> None:
         self._state = state
         self._changes: list[bytes] = []
+        self._holders: list[bytes] = []
         self.keys: list[bytes] = []
         self.ranges: list[RangeCheck] = []
         for command in commands:
@@ -187,7 +189,12 @@ class _Footprint:
         state = self._state
         cold = state.engine.uncached(state.data_prefix, self.keys)
         if state.engine.is_disk_slow:
-            cold += state.engine.uncached(state.fence_key(b""), self._locks())
+            locks = self._locks()
+            cold += state.engine.uncached(state.fence_key(b""), locks)
+            named = {ALL_LOCKS, *self.keys}
+            cold += state.engine.uncached(
+                state.data_prefix, [lock for lock in locks if lock not in named]
+            )
         return cold
 
     def _add(self, command: Command) -> None:
@@ -205,13 +212,16 @@ class _Footprint:
 
     def _add_transaction(self, transaction: PartitionTransaction) -> None:
         self.keys += transaction.keys()
+        self._holders += [
+            each.key for each in transaction.comparisons if each.subject is Subject.HOLDER
+        ]
         for branch in (transaction.then, transaction.otherwise):
             if OperationKind.CHANGE in branch.kinds:
                 operations = zip(branch.kinds, branch.arguments, strict=True)
                 self._changes += [each for kind, each in operations if kind == OperationKind.CHANGE]
 
     def _locks(self) -> list[bytes]:
-        """Returns the locks whose fencing tokens the commands compare."""
+        """Returns the locks whose fencing tokens and keys the commands compare."""
         fences = [decode_change(each).fence for each in self._changes]
-        locks = [fence.lock for fence in fences if fence is not None]
-        return [*locks, ALL_LOCKS] if locks else []
+        locks = [*self._holders, *[fence.lock for fence in fences if fence is not None]]
+        return [*dict.fromkeys(locks), ALL_LOCKS] if locks else []

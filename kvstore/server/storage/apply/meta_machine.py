@@ -16,6 +16,7 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
+from kvstore.codec.command import rules_at
 from kvstore.codec.meta import decode_map, decode_meta_command, encode_map
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.errors import InvariantViolation
@@ -55,6 +56,11 @@ class MetaStateMachine:
         stored, access = self._engine.get_many([data, data + _ACCESS])
         self.map: ClusterMap | None = decode_map(stored) if stored else None
         self.access = decode_access(access) if access else Access()
+
+    @property
+    def rules(self) -> int:
+        """The version of the apply rules with which leaders tag their commands."""
+        return rules_at(0 if self.map is None else self.map.level)
 
     def apply(self, entries: Sequence[Entry]) -> bool:
         """Applies `entries`, and returns whether the cluster map changed.

@@ -198,9 +198,10 @@ class PartitionState:
         """Describes the transaction that has locked each key, as an encoded `Holder`
         (codec/steps.py).
 
-        A key that is not locked gives None. The age of each lock is measured at `clock_ms`.
+        For the key of a distributed lock, that may be a transaction for which its next holder
+        waits. A key that is not locked gives None. The age of each lock is measured at `clock_ms`.
         """
-        found = [self.intents.holder(key) for key in keys]
+        found = [self.intents.holder(key) or self.intents.fenced_by(key) for key in keys]
         return [
             None
             if intent is None

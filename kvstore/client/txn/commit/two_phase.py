@@ -21,9 +21,9 @@ from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.many import outcomes_of
 from kvstore.client.transport.retry import closed_error
-from kvstore.client.txn.lease import TxnLease, ignore_result
-from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
-from kvstore.client.txn.piggyback import PiggybackedResolves
+from kvstore.client.txn.commit.lease import TxnLease, ignore_result
+from kvstore.client.txn.commit.parts import TxnPart, TxnParts, primary_of
+from kvstore.client.txn.commit.piggyback import PiggybackedResolves
 from kvstore.cluster.errors import OVERLOADED
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError

@@ -8,9 +8,11 @@ from functools import lru_cache
 from itertools import count
 from typing import Final
 
+from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.change import Fence, LockFence
 from kvstore.codec.limits import Limits
 from kvstore.codec.routing import ANCHOR_PREFIX, key_hash
 from kvstore.codec.transaction import (
@@ -22,7 +24,10 @@ from kvstore.codec.transaction import (
     Operations,
     PartitionTransaction,
     RangeCheck,
+    Relation,
+    Subject,
     encode_transaction,
+    number_operand,
 )
 from kvstore.errors import InvalidArgument
 from kvstore.operations.operation import operation_bytes_max
@@ -50,6 +55,8 @@ class TxnPart:
     """Whether this partition is the primary even if another has a higher number."""
     ordered_writes: int = 0
     """How many of the last operations belong into the entry that decides the transaction."""
+    only_holds_lock: bool = False
+    """Whether only `hold_lock` has brought this partition in. It is then never the primary."""
 
     @property
     def key(self) -> bytes:
@@ -78,6 +85,28 @@ class TxnPart:
 TxnParts = Mapping[PartitionId, TxnPart]
 
 
+def needs_permit(dispatcher: KeyDispatcher, fence: Fence | None, key: bytes) -> bool:
+    """Returns whether `fence` is exact, and its lock is in another partition than `key`."""
+    if not isinstance(fence, LockFence):
+        return False
+    return dispatcher.partition_of(key) != dispatcher.partition_of(fence.lock)
+
+
+def hold_lock(
+    dispatcher: KeyDispatcher, parts: dict[PartitionId, TxnPart], fence: Fence | None
+) -> None:
+    """Adds a permit to `parts` if `fence` is exact. They then require its lock, and make the lock's
+    next holder wait until they are decided. Safe to repeat.
+
+    Enforces invariant F3 of docs/internals/protocols.md.
+    """
+    if isinstance(fence, LockFence):
+        home = parts.setdefault(dispatcher.partition_of(fence.lock), TxnPart(only_holds_lock=True))
+        check = Comparison(fence.lock, Subject.HOLDER, Relation.EQUAL, number_operand(fence.token))
+        if home.comparisons[-1:] != [check]:
+            home.comparisons.append(check)
+
+
 def anchor_of(partition: PartitionId, partitions: int) -> bytes:
     """Returns a synthetic key that hashes to `partition`. `partitions` is the partition count."""
     return _anchors(partitions)[partition]
@@ -103,7 +132,8 @@ def primary_of(parts: TxnParts) -> PartitionId:
     for partition in parts:
         if parts[partition].comes_last:
             return partition
-    return max(parts)
+    highest = max(parts)
+    return max(parts.keys() - {highest}) if parts[highest].only_holds_lock else highest
 
 
 def check_limits(parts: TxnParts, limits: Limits, prefix: bytes) -> None:

@@ -1,0 +1,1 @@
+"""The client's side of the two-phase commit, and the permits that writes with exact fences need."""

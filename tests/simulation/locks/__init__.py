@@ -1,0 +1,1 @@
+"""Locks and their fences, on scripted clusters in virtual time."""
