@@ -46,6 +46,7 @@ if TYPE_CHECKING:
         Stale as Stale,
     )
     from kvstore.client.lock.campaign import Campaign as Campaign, Term as Term
+    from kvstore.client.lock.listing import HeldLock as HeldLock
     from kvstore.client.lock.lock import Lock as Lock
     from kvstore.client.lock.registration import Registration as Registration
     from kvstore.client.metrics import ClientMetrics as ClientMetrics
@@ -129,6 +130,7 @@ _EXPORTS_BY_MODULE: Final = {
     "kvstore.client.admin.leaders": "LeaderPlacement",
     "kvstore.client.consistency": "Answer Consistency Receipt Seen Stale",
     "kvstore.client.lock.campaign": "Campaign Term",
+    "kvstore.client.lock.listing": "HeldLock",
     "kvstore.client.lock.lock": "Lock",
     "kvstore.client.lock.registration": "Registration",
     "kvstore.client.sync.coordination": "SyncCampaign SyncRegistration SyncTerm",

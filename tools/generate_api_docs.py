@@ -69,7 +69,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         "",
         (
             *("Lock", "SyncLock", "Fence", "Campaign", "SyncCampaign", "Term", "SyncTerm"),
-            *("Registration", "SyncRegistration"),
+            *("HeldLock", "Registration", "SyncRegistration"),
         ),
     ),
     (

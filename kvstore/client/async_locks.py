@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import TYPE_CHECKING
 
 from kvstore.client.base import ClientBase
 from kvstore.client.lock.campaign import Campaign, Candidate
 from kvstore.client.lock.holder import checked_holder
 from kvstore.client.lock.lock import LOCK_TTL_S, Lock
 from kvstore.client.lock.registration import Registration
+from kvstore.client.scan.range_ops import CountProgress, no_progress
+from kvstore.client.scan.ranges import parse_range
 from kvstore.client.values import V
 from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl
+
+if TYPE_CHECKING:
+    from kvstore.client.lock.listing import HeldLock
 
 
 class AsyncLocks(ClientBase[V]):
@@ -42,6 +48,29 @@ class AsyncLocks(ClientBase[V]):
             self._prefix,
             holder,
         )
+
+    async def locks(
+        self,
+        *,
+        prefix: bytes | str | None = None,
+        timeout_s: float | None = None,
+        progress: CountProgress = no_progress,
+    ) -> list[HeldLock]:
+        """Returns the held locks whose names begin with `prefix`, sorted by name. Only reads.
+
+        ```python
+        for lock in await kv.locks(prefix="jobs/"):
+            print(lock.name, lock.holder, lock.token, lock.ttl_s, lock.waiters)
+        ```
+
+        The leader of a campaign holds a lock too. The nodes examine every key of the prefix, which
+        the user must be allowed to read, but send only the small values that expire. As in `count`,
+        pages are read at different times, and `timeout_s` and `progress` apply to each.
+        """
+        from kvstore.client.lock.listing import list_locks  # noqa: PLC0415 - when it is called
+
+        key_range = parse_range(self._prefix, prefix, None, None)
+        return await list_locks(self._core, key_range, len(self._prefix), progress, timeout_s)
 
     def campaign(
         self, name: bytes | str, holder: bytes | str, *, ttl: Ttl = LOCK_TTL_S

@@ -282,7 +282,8 @@ CASES: Final[list[Case]] = [
         for bad, message in BAD_TIMEOUTS
     ),
     ("delete_range", (), {"prefix": K, "receipts": ()}, BAD_RECEIPTS[0][1]),
-    *_option_cases((*SCANS, "count"), "timeout_s", BAD_TIMEOUTS),
+    *(("locks", (), {part: bad}, w) for part, bad, w in BAD_RANGES if part == "prefix"),
+    *_option_cases((*SCANS, "count", "locks"), "timeout_s", BAD_TIMEOUTS),
     *_option_cases((*SCANS, "count"), "receipts", BAD_RECEIPTS),
     *_option_cases(SCANS, "limit", BAD_LIMITS),
     *_option_cases(SCANS, "reverse", BAD_FLAGS),

@@ -251,6 +251,14 @@ def _marker_key(prefix: bytes, name: bytes) -> bytes:
     return marker if is_together and is_short else b""
 
 
+def lock_and_owner_of(entry_key: bytes) -> tuple[bytes, bytes]:
+    """Returns the full key of the lock that the full `entry_key` waits for, and its waiter's id."""
+    marker = entry_key[: -(_ARRIVAL_DIGITS + 1 + _OWNER_DIGITS)]
+    has_own_tag = marker.endswith(QUEUE_INFIX)
+    lock = marker.removesuffix(QUEUE_INFIX) if has_own_tag else routing_key(marker)
+    return lock, bytes.fromhex(entry_key[-_OWNER_DIGITS:].decode())
+
+
 def _parse_entry(key: bytes, value: bytes) -> LockQueueEntry | None:
     """Parses a queue entry. Returns None if another program stored something else there."""
     try:

@@ -115,7 +115,7 @@ WRITES = {
 }
 """Each write, and what it leaves under the key `a`, or under `new` if it uses that."""
 OTHERS = {"encode", "decode", "run", "watch", "snapshot_and_watch", "live", "lock", "campaign"}
-OTHERS |= {"register", "locate", "index_of", "hot_keys", "callers", "sizes", "backup"}
+OTHERS |= {"register", "locate", "index_of", "hot_keys", "callers", "sizes", "backup", "locks"}
 
 
 async def others(kv, c):
@@ -143,6 +143,8 @@ async def others(kv, c):
         term = await anext(terms)
         assert term.fence.lock == c.stored(c.new)
         assert await anext(view.lock(c.new).watch_holder()) == b"me"
+        (held,) = await view.locks(prefix=c.folder)
+        assert (held.name, held.holder, held.token) == (c.new, b"me", term.fence.token)
         async with view.begin() as txn:
             assert await txn.count(prefix=c.folder) == (2 if c.codec else 3)
             assert len(await txn.scan(prefix=c.folder, limit=1, reverse=True)) == 1

@@ -37,6 +37,9 @@ NOT_JUDGED = {
     "it reads as a count does; tests/simulation/listings/test_sizes.py checks its sums": {
         "AsyncClient.sizes"
     },
+    "it reads as a scan does; tests/simulation/listings/test_locks.py checks its results": {
+        "AsyncClient.locks"
+    },
     "the simulator has no endless streams; tests/service/kv/test_plain_watch.py checks it": {
         "KV.Watch"
     },

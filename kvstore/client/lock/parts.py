@@ -1,0 +1,24 @@
+"""Tells a lock's own key from the keys of its queue."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from kvstore.client.lock_records import QUEUE_MARKER, is_lock_record
+
+
+class LockPart(Enum):
+    """What a key is to a lock (lock_queue.py)."""
+
+    LOCK = auto()
+    MARKER = auto()
+    ENTRY = auto()
+
+
+def lock_part(key: bytes, value: bytes) -> LockPart | None:
+    """Returns which part of a lock the full `key` with `value` is, or None for ordinary data."""
+    if not is_lock_record(key, value):
+        return None
+    if value == QUEUE_MARKER:
+        return LockPart.MARKER
+    return LockPart.LOCK if is_lock_record(b"", value) else LockPart.ENTRY  # needs its key
