@@ -28,6 +28,7 @@ async def test_a_former_holder_is_fenced_before_the_new_holder_has_written(tmp_p
         for former, current in permutations((node, go)):
             assert await former.run("lock {a}lock") == "ok"
             assert await current.run("lock {a}lock") == "ok"  # once the TTL has ended
+            assert [each.name for each in await rig.judge.locks(prefix="{a}")] == [b"{a}lock"]
             assert await former.run("put {a}data late") == "fenced"
             assert await former.run("unlock") == "ok"
             assert await current.run("put {a}data right") == "ok"

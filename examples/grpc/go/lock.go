@@ -14,6 +14,9 @@ import (
 
 var ErrLockLost = errors.New("the lock is lost")
 
+// Follows 8 random bytes in the value of a lock, so that `kvstore locks` and exports know it as one.
+const lockMark = "\xfflck\x00id:"
+
 type Lock struct {
 	Fence *pb.Fence // pass it with each write, to keys with the lock's hash tag
 	owner []byte
@@ -22,10 +25,11 @@ type Lock struct {
 
 // Acquire waits for the lock key.
 func Acquire(ctx context.Context, kv *Connection, key []byte, ttlMs uint64) (Lock, error) {
-	owner := make([]byte, 16)
+	owner := make([]byte, 8)
 	if _, err := rand.Read(owner); err != nil {
 		return Lock{}, err
 	}
+	owner = append(owner, lockMark...)
 	// Read the owner in both branches: a retry may find the lock that its first attempt took.
 	get := &pb.Operation{Operation: &pb.Operation_Get{Get: &pb.GetRequest{Key: key}}}
 	request := &pb.TransactionRequest{

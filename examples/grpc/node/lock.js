@@ -2,9 +2,12 @@ const { randomBytes } = require("node:crypto");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { isAbsent } = require("./kv");
 
+// Follows 8 random bytes in the value of a lock, so that `kvstore locks` and exports know it as one.
+const LOCK_MARK = Buffer.from("\xfflck\0id:", "latin1");
+
 // Waits for the lock `key`. Pass its `fence` with each write, to keys with the lock's hash tag.
 async function acquire(kv, key, ttl_ms) {
-  const owner = randomBytes(16);
+  const owner = Buffer.concat([randomBytes(8), LOCK_MARK]);
   for (;;) {
     // Read the owner in both branches: a retry may find the lock that its first attempt took.
     const { results } = await kv.call("Transaction", {
