@@ -24,7 +24,7 @@ NOT_IN_THE_SCRIPT = {
     # These only read.
     *("get", "ttl", "scan", "count", "watch", "history", "status", "top", "hot", "locate", "nodes"),
     *("du", "explain", "health", "inspect", "node ok-to-stop", "rebalance status", "user list"),
-    *("role list", "local logs"),
+    *("role list", "local logs", "locks"),
     # These run until they are stopped.
     *("serve", "redis", "http", "dashboard", "mirror", "shell"),
     # These test kvstore itself.

@@ -4,13 +4,22 @@ read."""
 from __future__ import annotations
 
 from argparse import Namespace
-from typing import Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
 
+from kvstore.cli.keys.locks import lock_to_json, write_locks
 from kvstore.cli.options import Options, Output, as_record, write_rows
 from kvstore.cli.parser import Parser, argument_bytes, duration
 from kvstore.codec.routing import routing_key
 from kvstore.codec.text import to_cell, to_json
 from kvstore.console.printing import write_json, write_line, write_table
+from kvstore.errors import KVStoreError
+
+if TYPE_CHECKING:
+    from kvstore import AsyncClient, HeldLock
+
+_BLOCKED_READ_S: Final = 1.0
+"""How long to try to read a key that a transaction has locked."""
 
 
 def add_locate(parser: Parser) -> None:
@@ -45,8 +54,9 @@ def add_explain(parser: Parser) -> None:
     """Explain where a key goes and how it would be read.
 
     Prints the key's hash and partition, what each replica of that partition has applied, and for
-    each level of consistency the nodes that could answer a read now. The command does not read the
-    key, which need not exist. It shows a node as down if it does not respond within a second.
+    each level of consistency the nodes that could answer a read now. If the key is a held lock,
+    the command shows it as kvstore locks does. The key need not exist. A node appears as down if it
+    does not respond within a second.
 
     examples:
       kvstore explain greeting
@@ -59,9 +69,10 @@ def add_explain(parser: Parser) -> None:
     JSON: {"key", "tag", "hash", "partition", "partitions", "range": {"first", "last"}, "leader",
     "term", "commit_index", "replicas": [{"node", "address", "role", "applied_index", "lag",
     "problem"}], "reads": {"linearizable": {"asks", "ready", "why"}, "session": …, "stale": …},
-    "held_by"}. If a transaction over several partitions has locked the key, "held_by" is
+    "held_by", "lock"}. If a transaction over several partitions has locked the key, "held_by" is
     {"transaction", "since_s", "home"}, where "home" is the partition that decides it. "ready" is
-    null for perhaps. Hashes are strings, because many JSON parsers round large numbers.
+    null for perhaps. Hashes are strings, because many JSON parsers round large numbers. "lock" is
+    a line of kvstore locks, or null if the key is no held lock or could not be read.
     """
     parser.add_argument("key", metavar="KEY", type=argument_bytes, help="Which key.")
     text = "For session reads: the session token of a receipt, which records what was seen."
@@ -74,11 +85,27 @@ def add_explain(parser: Parser) -> None:
 def _explain(options: Options, args: Namespace) -> None:
     from kvstore.client.explanation import explain  # noqa: PLC0415 - not for --help
 
-    found = options.run(lambda client: explain(client, args.key, args.token, args.max_staleness))
+    async def read(client: AsyncClient) -> tuple[dict[str, Any], HeldLock | None]:
+        found = await explain(client, args.key, args.token, args.max_staleness)
+        return found, await _lock_at(client, args.key, found)
+
+    found, lock = options.run(read)
     if options.output is Output.JSON:
-        write_json(found)
+        write_json({**found, "lock": lock and lock_to_json(lock)})
     else:
         _print_explanation(args.key, found, options.output)
+        write_locks(options.output, [lock] if lock else [])
+
+
+async def _lock_at(client: AsyncClient, key: bytes, explanation: dict[str, Any]) -> HeldLock | None:
+    """Returns the lock `key`, if it is held and can be read now."""
+    from kvstore.client.lock.listing import held_lock  # noqa: PLC0415 - not for --help
+
+    if explanation["reads"]["linearizable"]["ready"]:
+        with suppress(KVStoreError):
+            timeout_s = _BLOCKED_READ_S if explanation["held_by"] else None
+            return await held_lock(client._core, key, timeout_s)
+    return None
 
 
 def _print_explanation(key: bytes, explanation: dict[str, Any], output: Output | None) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from kvstore.cli.exits import ExitCode, report_missing_key
 from kvstore.cli.history.commands import add_backup_option
 from kvstore.cli.ignored_options import report_ignored_output
+from kvstore.cli.keys.lock_values import value_display
 from kvstore.cli.keys.receipts import (
     ReceiptCollector,
     add_read_options,
@@ -29,7 +30,8 @@ def add_get(parser: Parser) -> None:
     """Print the value of a key, or of several.
 
     For one key, it prints the raw value, and a newline only on a terminal. For several keys, it
-    prints a line for each: key, tab, value. The exit code is 1 if a key does not exist.
+    prints a line for each: key, tab, value. The exit code is 1 if a key does not exist. A terminal
+    shows a lock as (lock held by NAME). Pipes, files and JSON get its stored bytes.
 
     examples:
       kvstore get greeting
@@ -88,19 +90,25 @@ def _get(options: Options, args: Namespace) -> int:
         more = receipts.as_json() if is_one else {}
         for key, record in found.items():
             write_json({**record_to_json(key, record), **more})
-    elif options.output is Output.TABLE and found:
-        cells = ((k, r.value, r.version, r.mod_revision) for k, r in found.items())
-        write_table(("key", "value", "version", "revision"), cells)
     else:
-        for key, record in found.items():
-            if is_one:
-                options.write_value(record.value)
-            else:
-                write(b"%b\t%b\n" % (key, record.value))
+        _write_values(options, found, is_one=is_one)
     missing = [key for key in wanted if key not in found]
     for key in missing:
         report_missing_key(key, connection_options(args))
     return ExitCode.NO if missing else ExitCode.DONE
+
+
+def _write_values(options: Options, found: dict[bytes, Record], *, is_one: bool) -> None:
+    shown = value_display(options.output)
+    rows = [(k, shown(k, r.value), r.version, r.mod_revision) for k, r in found.items()]
+    if options.output is Output.TABLE and rows:
+        write_table(("key", "value", "version", "revision"), rows)
+        return
+    for key, value, *_ in rows:
+        if is_one:
+            options.write_value(value)
+        else:
+            write(b"%b\t%b\n" % (key, value))
 
 
 def add_exists(parser: Parser) -> None:

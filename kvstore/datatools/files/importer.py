@@ -8,8 +8,10 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from kvstore.client.lock.parts import LockPart, lock_part
 from kvstore.client.outcomes import gather_all
 from kvstore.codec.limits import Limits
+from kvstore.codec.text import counted
 from kvstore.console.printing import print_message, shortened
 from kvstore.datatools.bulk.rows import Row, is_state_key
 from kvstore.datatools.bulk.writer import in_steps, sweeper_keys_last
@@ -34,18 +36,31 @@ _REMEMBERED_KEYS_MAX: Final = 500_000
 
 
 def safe_to_import(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
-    """Yields `rows` without the state of mirrors, and with the Redis sweeper's keys last.
+    """Yields `rows` without locks and the state of mirrors, and with the Redis sweeper's keys last.
 
     A mirror's state would let that mirror overwrite this cluster. And a gateway's sweeper would
     delete the pages of a collection whose root is later in the file, or past a wrong row.
     """
-    has_warned = False
+    has_warned, rows = False, _without_locks(rows)
     for row in sweeper_keys_last(rows):
         if not is_state_key(row.key):
             yield row
         elif not has_warned:
             print_message(f"keys of a mirror, such as {shortened(row.key)}, are left out")
             has_warned = True
+
+
+def _without_locks(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
+    """Leaves out locks and their queues, which exports had up to 0.16.0. An imported lock would
+    have no holder, and would replace one that has."""
+    locks = 0
+    for row in rows:
+        if part := lock_part(row.key, row.value):
+            locks += part is LockPart.LOCK
+        else:
+            yield row
+    if locks:
+        print_message(f"left out {counted(locks, 'locks')}, which nobody would hold")
 
 
 def checking_repeated_keys(

@@ -29,6 +29,7 @@ class Scenario(NamedTuple):
 
 
 _KEY: Final = ("put k 1",)
+_HELD_LOCK: Final = ("put held 12345678\udcfflck\0by:ada --ttl 1h",)
 _RECORDED: Final = (*_KEY, "history k --backup {archive} --limit 1")
 _KEY_IS_GONE: Final = ("exists k", "false")
 _USER: Final = ("user remove ada", "user add ada", "role set app --read-all")
@@ -58,6 +59,7 @@ READS: Final = (
     Scenario("hot", ("get k",)),
     Scenario("hot --callers", ("get k",)),
     Scenario("du", _KEY),
+    Scenario("locks", _HELD_LOCK, after=("delete held",)),
     *map(Scenario, ("status", "nodes", "locate k", "explain k", "health", "health {n1}")),
     *map(Scenario, ("top --once --interval 100ms", "rebalance status", "configure")),
     Scenario("node ok-to-stop n2", code=1),
