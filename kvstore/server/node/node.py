@@ -517,6 +517,7 @@ class Node:
                     self._dependencies.clock.wall_ms,
                     load_clocks(files, log_folder),
                     partial(save_clocks, files, log_folder),
+                    self._dependencies.clock.boot_us,
                 ),
             ),
             random=self._random,
@@ -695,6 +696,7 @@ class Node:
             if not (self.failed.done() or self.host.space.missing_file):
                 self._watermark_recorder.save_at_stop()
                 await self._storage.flush()
+                self.host.parts.downtimes.save_step()
         finally:
             await self._close()
 
