@@ -83,14 +83,17 @@ class AsyncLocks(ClientBase[V]):
                 await work(term.fence, until=term.lost)
         ```
 
-        Only the body of the loop runs as the leader: entering the block does not wait. The leader
-        is whoever holds the lock `name`, so `kv.lock(name).holder()` returns the leader's `holder`.
-        A term ends when the lock is lost, or with the body of the loop. The caller then queues
-        behind the other candidates. Leaving the block ends the campaign at once.
+        Entering the block waits, without a timeout, for the first term, which the loop then gets.
+        A block without a loop has only that term, and uses `terms.fence` and `terms.lost`.
+
+        The leader is whoever holds the lock `name`, so `kv.lock(name).holder()` returns the
+        leader's `holder`. A term ends when the lock is lost, or with the body of the loop. The
+        caller then queues behind the other candidates. Leaving the block ends the campaign at once.
 
         An outage ends a term, but not the loop; the body must catch the errors of its own calls.
-        The loop raises only InvalidArgument, Unauthenticated, PermissionDenied, ClusterReplaced and
-        ClientClosed.
+        Waiting for a term raises only InvalidArgument, Unauthenticated, PermissionDenied,
+        ClusterReplaced and ClientClosed. If the campaign is closed meanwhile, the loop ends, and
+        entering the block raises LockTimeout.
         """
         return Campaign(self._candidate(name, holder, ttl))
 

@@ -103,7 +103,10 @@ class _LostEvent(threading.Event):
 
 
 class SyncCampaign(Generator[SyncTerm]):
-    """A generator of terms, which `with` closes. Made by `Client.campaign`."""
+    """A generator of terms. Made by `Client.campaign`.
+
+    `with` waits for the first term, and closes the campaign at the end.
+    """
 
     def __init__(self, source: Candidate, background: BackgroundLoop, owner: object) -> None:
         self._source = source
@@ -111,18 +114,30 @@ class SyncCampaign(Generator[SyncTerm]):
         self._owner = owner
         self._terms = self.__iter__()
 
+    @property
+    def fence(self) -> Fence:
+        """The `fence` of the latest term. Raises LockLost before the first term."""
+        return self._source.latest_term.fence
+
+    @property
+    def lost(self) -> threading.Event:
+        """The event `lost` of the latest term. Raises LockLost before the first term."""
+        return _LostEvent(self._source.latest_term, self._background)
+
     def __iter__(self) -> Generator[SyncTerm]:
         return _terms_of(self._source, self._background, self._owner)  # see Campaign.__aiter__
 
     def __enter__(self) -> Self:
-        self._source.check_entry()
+        self._source.claim_block()
+        try:
+            self._background.run(self._source.enter(), TIMEOUT_S_MAX)
+        except BaseException:
+            self.close()  # an interrupt may have come just after the election
+            raise
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_error: object) -> None:
-        try:
-            self._source.check_exit(has_failed=kind is not None)
-        finally:
-            self.close()
+    def __exit__(self, *_error: object) -> None:
+        self.close()
 
     def send(self, value: None) -> SyncTerm:
         """As for any generator."""
@@ -133,7 +148,7 @@ class SyncCampaign(Generator[SyncTerm]):
         return self._terms.throw(*error)
 
     def close(self) -> None:
-        """Ends the current term, the campaign, and any loop over it, also in another thread."""
+        """Ends the current term, the campaign, and any wait for a term, also in another thread."""
         self._source.has_withdrawn = True  # even if the client is closed
         self._background.clean_up(self._source.withdraw())
         with suppress(ValueError):  # the generator runs in another thread, and is about to end

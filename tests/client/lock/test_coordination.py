@@ -259,7 +259,7 @@ async def test_the_end_of_the_block_ends_the_campaign_without_garbage_collection
 async def test_a_campaign_that_is_closed_while_it_waits_yields_no_term(
     kv: AsyncClient, other: AsyncClient, cluster: FakeCluster
 ) -> None:
-    async with other.lock(NAME), kv.campaign(NAME, "a", ttl=600) as campaign:
+    async with other.lock(NAME), aclosing(kv.campaign(NAME, "a", ttl=600)) as campaign:
         waiting = asyncio.ensure_future(anext(aiter(campaign), None))
         await until(lambda: len(cluster.data) > 1)
     assert await waiting is None

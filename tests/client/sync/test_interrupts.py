@@ -343,3 +343,14 @@ def test_ctrl_c_does_not_wait_for_a_slow_release(
             raise error
     assert ends == [False] * waits
     has_left.set()
+
+
+def test_an_interrupted_entry_into_a_campaign_leaves_nothing(
+    kv: Client, background: BackgroundCluster
+) -> None:
+    for step in itertools.count():
+        campaign = kv.campaign("leader", "me", ttl=600)
+        if not interrupted_at(step, campaign.__enter__):
+            break
+        assert b"leader" not in background.cluster.data
+    assert b"leader" in background.cluster.data

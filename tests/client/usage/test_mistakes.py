@@ -1,13 +1,12 @@
 """A call that is provably a mistake is refused, before it has any effect."""
 
 import asyncio
-import linecache
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import pytest
 
-from kvstore import UNSET, AsyncClient, Client, Codec, InvalidArgument, Put, UsageWarning
+from kvstore import UNSET, AsyncClient, Client, Codec, InvalidArgument, Put
 from tests.support.both_clients import run_program, with_both_clients
 
 TRAPS = []
@@ -148,32 +147,6 @@ def test_a_trap_is_refused_and_changes_nothing(kind, background, endpoints, prog
     with pytest.raises(InvalidArgument, match=words):
         run_program(program, kind, endpoints)
     assert background.cluster.data == DATA
-
-
-async def the_block_of_a_campaign_ends_without_a_loop(kv):
-    async with kv.campaign("leader", "me") as _term:  # runs without being elected
-        pass
-
-
-async def a_campaign_is_entered_again(kv):
-    terms = kv.campaign("leader", "me")
-    async with terms:
-        await anext(terms)
-    async with terms:  # this campaign is over
-        pass
-
-
-@with_both_clients
-@pytest.mark.parametrize(
-    "program", [the_block_of_a_campaign_ends_without_a_loop, a_campaign_is_entered_again]
-)
-def test_a_campaign_without_a_term_warns_at_its_line(kind, endpoints, program):
-    with pytest.warns(UsageWarning) as caught:
-        run_program(program, kind, endpoints)
-    (warning,) = caught
-    words = linecache.getline(warning.filename, warning.lineno).partition("# ")[2].strip()
-    assert words
-    assert words in str(warning.message)
 
 
 @with_both_clients
