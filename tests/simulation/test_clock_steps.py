@@ -217,3 +217,15 @@ def test_a_voter_keeps_a_leader_of_the_last_release_from_skipping_a_step(monkeyp
         set_clocks(stage.cluster.nodes, HOUR_S)
         stage.transfer(0, old)
         assert keys.late_s() >= 0
+
+
+def test_the_judge_excuses_only_steps_that_a_majority_may_have_missed():
+    with a_stage(partitions=1) as stage:
+        cluster, nodes = stage.cluster, stage.cluster.nodes
+        for down in nodes[:2]:
+            assert not cluster.jumps_that_shorten_ttls()
+            for node in nodes:
+                cluster.set_wall_clock(node, HOUR_MS)
+            outage(stage, 1, [down])
+            stage.wait(4.1)
+        assert len(cluster.jumps_that_shorten_ttls()) == 2

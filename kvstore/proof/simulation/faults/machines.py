@@ -34,12 +34,12 @@ def clock_jump(context: FaultContext) -> Undo | None:
 
 @fault("wall clock jump", "clocks", weight=0.5)
 def wall_clock_jump(context: FaultContext) -> Undo | None:
-    """Sets a node's wall clock forward or back."""
-    node = context.random.choice(list(context.cluster.machines.values()))
+    """Sets the wall clock of one node forward or back, or half of the time those of all."""
+    nodes = list(context.cluster.machines.values())
+    chosen = context.random.choice(nodes)
     ahead_ms = context.random.randint(-_WALL_JUMP_MS_MAX, _WALL_JUMP_MS_MAX)
-    node.wall_offset_ms += ahead_ms
-    if ahead_ms > 0:
-        context.cluster.wall_jumps.append((context.cluster.kernel.now_ns, ahead_ms / 1000, node))
+    for node in nodes if ahead_ms % 2 else [chosen]:
+        context.cluster.set_wall_clock(node, ahead_ms)
     return no_undo
 
 
