@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore import Client
+from kvstore import Client, Fence, Fenced
 from kvstore.cli.keys.lock_supervisor import send_signal
 from tests.client.background import BackgroundCluster
 
@@ -81,6 +81,23 @@ def test_the_command_gets_its_arguments_and_the_token_and_sets_the_exit_code(
     assert process.communicate(timeout=60) == ("job 1 --help -- --ttl\n", "")
     assert process.returncode == 42
     assert kv.lock("job").holder() is None
+
+
+def test_both_fences_of_the_command_are_refused_after_later_holders(start, kv):
+    script = 'echo "$KVSTORE_LOCK_FENCE $KVSTORE_LOCK_TOKEN"; read line'
+    process = start("--", "sh", "-c", script)
+    text, token = process.stdout.readline().split()
+    fences = Fence.from_text(text), Fence(b"job", int(token))
+    keys = [f"key/{number}" for number in range(8)]
+    kv.put_many(dict.fromkeys(keys, "in time"), fence=fences[0])
+    process.communicate("\n", timeout=60)
+    with kv.lock("job"):
+        pass
+    for key in keys:
+        with pytest.raises(Fenced):
+            kv.put(key, "late", fence=fences[0])
+    with pytest.raises(Fenced):
+        kv.put("{job}key", "late", fence=fences[1])
 
 
 def test_a_taken_lock_is_waited_for_or_skipped(start: Start, kv: Client) -> None:
