@@ -219,6 +219,7 @@ test-wheel-built: $(COMPILED_READY)
 	rm -rf $(COMPILED)/tests $(COMPILED)/pyproject.toml
 	cp -r tests pyproject.toml $(COMPILED)
 	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py tests/process/test_ipv6.py \
+		tests/codec/test_fence.py tests/process/keys/test_fenced_writes.py \
 		-m 'not nightly and not chaos' --numprocesses 2 --dist worksteal
 
 # The last release needs today's Python. Earlier ones run on 3.11, if this machine has it.

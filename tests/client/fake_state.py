@@ -15,11 +15,9 @@ from kvstore.codec.change import (
     Action,
     ChangeResult,
     ChangeStatus,
-    LockFence,
     Mutation,
     decode_change,
     encode_change_result,
-    is_recorded,
     unpack_append,
     unpack_increment,
 )
@@ -159,7 +157,7 @@ class FakeState:
         old = self._record(key)
         if change.fence is not None and change.fence.token == OWN_REVISION:
             change = replace(change, fence=replace(change.fence, token=self.revision + 1))
-        elif isinstance(change.fence, LockFence) and change.fence.permit == NO_PERMIT:
+        elif change.fence is not None and change.fence.is_exact and change.permit == NO_PERMIT:
             refusal = self._unless_holder(change.fence.lock, change.fence.token)
             if refusal is not None:
                 return 0, refusal
@@ -167,7 +165,7 @@ class FakeState:
         if refusal is not None:
             return 0, refusal
         fence = change.fence
-        is_kept = fence is not None and (is_recorded(fence) or fence.lock in self.fences)
+        is_kept = fence is not None and (fence.is_recorded or fence.lock in self.fences)
         if is_kept and (old is not None or change.action not in _NEEDS_KEY):
             self.fences[fence.lock] = fence.token
         previous = self.data.get(key) if change.returns_previous else None

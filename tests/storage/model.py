@@ -16,7 +16,6 @@ from kvstore.codec.change import (
     PERMIT,
     Action,
     ChangeStatus,
-    LockFence,
     Mutation,
     append_operand,
     bounded_increment_operand,
@@ -135,10 +134,6 @@ def permits_in(part):
     return [(each.key, int.from_bytes(each.operand, "little")) for each in holders]
 
 
-def is_recorded(fence):
-    return not isinstance(fence, LockFence) or fence.is_recorded
-
-
 def is_in_ranges(key, ranges):
     return any(each.start <= key < each.end for each in ranges)
 
@@ -150,7 +145,7 @@ def fences_in(operation):
 
 def claimed_by(part):
     """Returns the locks and tokens that a step with `part` claims."""
-    fences = [(each.lock, each.token) for each in fences_in(part) if is_recorded(each)]
+    fences = [(each.lock, each.token) for each in fences_in(part) if each.is_recorded]
     return list(dict.fromkeys(fences))
 
 
@@ -259,21 +254,21 @@ class Partition:
         has_lapsed = name in self.txn_statuses or start_index < self.min_start_index
         return ChangeStatus.LAPSED if has_lapsed else None
 
-    def _fence_refusal(self, fence):
+    def _fence_refusal(self, fence, permit):
         lock, token, refusal = fence.lock, fence.token, None
         if self._highest_token(lock) > token:
             return ChangeStatus.FENCED
-        if not isinstance(fence, LockFence):
+        if not fence.is_exact:
             holder = self.records.get(lock) if self.rules >= 2 else None
             if holder and holder.value.startswith(LOCK_VALUE) and holder.create_revision > token:
                 return ChangeStatus.FENCED
         elif self.is_step:
             if not fence.is_recorded:
                 return None
-        elif fence.permit == NO_PERMIT:
+        elif permit == NO_PERMIT:
             refusal = self._unless_holder(lock, token)
         else:
-            refusal = self._unless_permitted(*PERMIT.unpack(fence.permit))
+            refusal = self._unless_permitted(*PERMIT.unpack(permit))
         return refusal or (HELD if self._waits(lock, token) else None)
 
     # Single keys
@@ -301,7 +296,7 @@ class Partition:
         old, fence = self.records.get(key), change.fence
         if self._is_held(key):
             return HELD
-        if fence and (refusal := self._fence_refusal(fence)):
+        if fence and (refusal := self._fence_refusal(fence, change.permit)):
             return refusal
         fails = (
             (change.if_absent and old)
@@ -315,7 +310,7 @@ class Partition:
             return refusal
         old, action = self.records.get(key), change.action
         value, expiry_ms, fence = change.operand, 0, change.fence
-        if fence and not is_recorded(fence) and (self.is_step or fence.lock not in self.fences):
+        if fence and not fence.is_recorded and (self.is_step or fence.lock not in self.fences):
             fence = None
         if action in (Action.DELETE, Action.TOUCH):
             if old is None:

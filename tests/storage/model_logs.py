@@ -6,11 +6,9 @@ from struct import pack
 
 from kvstore.codec import steps
 from kvstore.codec.change import (
-    NO_PERMIT,
     PERMIT,
     Action,
     Fence,
-    LockFence,
     Mutation,
     encode_change,
 )
@@ -81,6 +79,8 @@ class OperationGenerator:
             if key == HELD_LOCK and action is Action.PUT and self._uses("locks", 0.7):
                 change.operand = model.LOCK_VALUE
             change.fence = self._fence_of_a_holder() if key in self._fenced_keys() else None
+            if change.fence and change.fence.is_exact and self._uses("locks", 0.3):
+                change.permit = PERMIT.pack(choice(NAMES), choice([0, self._partition.index]))
         return model.Write(key, change)
 
     def _fenced_keys(self):
@@ -96,9 +96,7 @@ class OperationGenerator:
         random, token = self._random, self._token()
         if self._partition.rules < 2 or random.random() < 0.15:
             return Fence(HELD_LOCK, token)
-        permit = PERMIT.pack(random.choice(NAMES), random.choice([0, self._partition.index]))
-        permit = random.choice([NO_PERMIT, NO_PERMIT, permit])
-        return LockFence(HELD_LOCK, token, random.random() < 0.1, permit)
+        return Fence(HELD_LOCK, token, is_exact=True, is_recorded=random.random() < 0.1)
 
     def _step_part(self):
         """Returns the part of a prepare or commit, perhaps with a permit."""

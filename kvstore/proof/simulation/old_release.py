@@ -12,7 +12,7 @@ from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.levels import EXACT_FENCES
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.messages import AppendRequest, EntryKind
-from kvstore.codec.change import ACTIONS, LockFence, decode_change
+from kvstore.codec.change import ACTIONS, decode_change
 from kvstore.codec.command import OPERATIONS, Command, OperationKind, decode_command, rules_at
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.steps import transaction_in
@@ -76,7 +76,7 @@ def _unknown_in_operation(kind: int, argument: bytes, level: int) -> Iterator[st
         change = decode_change(argument)
         if ACTIONS[change.action].level > level:
             yield f"a change with action {change.action.value}"
-        if isinstance(change.fence, LockFence) and level < EXACT_FENCES:
+        if change.fence is not None and change.fence.is_exact and level < EXACT_FENCES:
             yield "a change with an exact fence"
     elif (transaction := transaction_in(kind, argument)) is not None:
         subjects = [each.subject for each in transaction.comparisons]

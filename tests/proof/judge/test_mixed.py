@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.codec.change import Fence, LockFence
+from kvstore.codec.change import Fence
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.call import (
     AccessAction,
@@ -318,20 +318,20 @@ def test_acquiring_a_lock_fences_its_own_partition(
 
 
 @pytest.mark.parametrize("key", [A, FAR])
-@pytest.mark.parametrize("later", [Fence(b"lock", 9), LockFence(b"lock", 9)])
+@pytest.mark.parametrize("later", [Fence(b"lock", 9), Fence(b"lock", 9, True, False)])
 @pytest.mark.parametrize("is_recorded", [False, True])
 @pytest.mark.parametrize(("start", "is_fine"), [(2, True), (4, False)])
 def test_no_write_with_an_exact_fence_follows_a_later_acquisition(
     story, key, later, is_recorded, start, is_fine
 ):
     story.call(2, 3, fence=later, lock_partition=0)
-    story.write(start, 5, key, b"02", fence=LockFence(b"lock", 8, is_recorded))
+    story.write(start, 5, key, b"02", fence=Fence(b"lock", 8, True, is_recorded))
     assert (story.finding() == "") == is_fine
 
 
 @pytest.mark.parametrize("is_recorded", [False, True])
 def test_an_exact_fence_shuts_out_hand_made_ones_only_if_it_is_recorded(story, is_recorded):
-    story.write(2, 3, FAR, b"02", fence=LockFence(b"lock", 9, is_recorded))
+    story.write(2, 3, FAR, b"02", fence=Fence(b"lock", 9, True, is_recorded))
     story.write(4, 5, FAR, b"03", fence=Fence(b"lock", 8))
     assert bool(story.finding()) == is_recorded
 

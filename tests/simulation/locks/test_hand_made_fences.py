@@ -5,7 +5,6 @@ import pytest
 from kvstore import Fence, Fenced, Unavailable
 from kvstore.client.lock import lock_wait
 from kvstore.cluster.levels import LEVEL
-from kvstore.codec.change import LockFence
 from tests.simulation.locks.fenced import FAR, LOCK, NEAR, WRITES, held, recorded_tokens
 from tests.simulation.stage import a_stage, key_in
 
@@ -19,7 +18,7 @@ def test_a_name_that_an_old_client_has_used_is_recorded_as_before(
     with monkeypatch.context() as patch:
         patch.setattr(lock_wait, "EXACT_FENCES", 1 << 30)
         late = held(old).fence
-    assert type(late) is Fence
+    assert not late.is_exact
     new.run(new.kv.delete(LOCK))
     new.run((lock := new.kv.lock(LOCK, holder=holder)).acquire())
     fence = lock.fence
@@ -53,15 +52,17 @@ def test_fences_are_hand_made_until_the_upgrade_has_ended():
     with a_stage(old_nodes=["n3"]) as stage:
         program, node = stage.program(), stage.cluster.machines["n3"]
         lock = held(program)
-        assert type(lock.fence) is Fence
+        assert lock.fence == Fence(LOCK.encode(), lock.token)
         for write in WRITES.values():
             program.run(program.kv.put(NEAR, "1"))
             with pytest.raises(Unavailable, match="finish the upgrade"):
-                program.run(write(program.kv, NEAR, LockFence(LOCK.encode(), lock.token)))
+                program.run(
+                    write(program.kv, NEAR, Fence(LOCK.encode(), lock.token, is_exact=True))
+                )
         node.level = LEVEL
         node.kill()
         node.start()
         stage.wait(10)
         program.run(program.kv.put(FAR, "1", fence=lock.fence))
         program.run(lock.release())
-        assert type(held(program).fence) is LockFence
+        assert held(program).fence.is_exact

@@ -12,7 +12,7 @@ from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.change import Fence, LockFence
+from kvstore.codec.change import Fence
 from kvstore.codec.limits import Limits
 from kvstore.codec.routing import ANCHOR_PREFIX, key_hash
 from kvstore.codec.transaction import (
@@ -87,7 +87,7 @@ TxnParts = Mapping[PartitionId, TxnPart]
 
 def needs_permit(dispatcher: KeyDispatcher, fence: Fence | None, key: bytes) -> bool:
     """Returns whether `fence` is exact, and its lock is in another partition than `key`."""
-    if not isinstance(fence, LockFence):
+    if fence is None or not fence.is_exact:
         return False
     return dispatcher.partition_of(key) != dispatcher.partition_of(fence.lock)
 
@@ -100,7 +100,7 @@ def hold_lock(
 
     Enforces invariant F3 of docs/internals/protocols.md.
     """
-    if isinstance(fence, LockFence):
+    if fence is not None and fence.is_exact:
         home = parts.setdefault(dispatcher.partition_of(fence.lock), TxnPart(only_holds_lock=True))
         check = Comparison(fence.lock, Subject.HOLDER, Relation.EQUAL, number_operand(fence.token))
         if home.comparisons[-1:] != [check]:

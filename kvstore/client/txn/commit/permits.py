@@ -35,7 +35,6 @@ from kvstore.codec.change import (
     ChangeResult,
     ChangeStatus,
     Fence,
-    LockFence,
     encode_change_result,
 )
 from kvstore.codec.command import OperationKind
@@ -65,7 +64,7 @@ class _Write(NamedTuple):
 class _Share(NamedTuple):
     """What writes must have in common to share a permit."""
 
-    fence: LockFence
+    fence: Fence
     partition: PartitionId
     deadline_s: float
     has_ticket: bool
@@ -83,12 +82,13 @@ def permit_sender(
 
     In an overload, a permit waits for a ticket, unless the caller `has_ticket`.
     """
-    return partial(_write, core, fence, has_ticket) if isinstance(fence, LockFence) else None
+    is_exact = fence is not None and fence.is_exact
+    return partial(_write, core, cast("Fence", fence), has_ticket) if is_exact else None
 
 
 def _write(
     core: ClientCore,
-    fence: LockFence,
+    fence: Fence,
     has_ticket: bool,
     kind: int,
     key: bytes,
@@ -141,7 +141,7 @@ async def _send_together(core: ClientCore, dispatcher: Dispatcher, share: _Share
 async def _send_until_permitted(
     core: ClientCore,
     dispatcher: Dispatcher,
-    fence: LockFence,
+    fence: Fence,
     writes: Sequence[_Write],
     deadline_s: float,
 ) -> Future[Any] | None:

@@ -1,15 +1,14 @@
 """Checks the fences of writes, and records their tokens (docs/internals/protocols.md, "Fencing").
 
 A hand-made fence is compared with the partition's record of the highest token of its lock. An exact
-fence (`LockFence`) is compared with the lock's own key, or brings a permit from the partition that
-has this key.
+fence is compared with the lock's own key, or comes with a permit from the partition of that key.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from kvstore.codec.change import NO_PERMIT, PERMIT, ChangeResult, ChangeStatus, Fence, LockFence
+from kvstore.codec.change import NO_PERMIT, PERMIT, ChangeResult, ChangeStatus, Fence
 from kvstore.codec.command import ALL_LOCKS
 from kvstore.codec.lock_marks import OWNER_BYTES, has_lock_mark
 from kvstore.codec.record import HEADER_BYTES, record_expiry_ms, version_and_create_revision
@@ -38,7 +37,7 @@ class Fences:
         return max(self.tokens.get(lock) or 0, self.tokens.get(ALL_LOCKS) or 0)
 
     def refusal(
-        self, fence: Fence, rules: int, clock_ms: int, *, is_step: bool
+        self, fence: Fence, permit: bytes, rules: int, clock_ms: int, *, is_step: bool
     ) -> ChangeResult | None:
         """Returns why a write with `fence` may not be applied now, or None if it may.
 
@@ -47,16 +46,16 @@ class Fences:
         """
         lock, token, intents = fence.lock, fence.token, self._state.intents
         seen = self.highest_token(lock)
-        if rules >= 2 and not isinstance(fence, LockFence):
+        if rules >= 2 and not fence.is_exact:
             seen = max(seen, self._token_of_holder(lock))  # which may have left no record
         if seen > token:
             return ChangeResult(ChangeStatus.FENCED, seen)
-        if isinstance(fence, LockFence):
+        if fence.is_exact:
             if is_step:  # the transaction compares the holder in the lock's partition
                 if not fence.is_recorded:
                     return None
-            elif fence.permit != NO_PERMIT:
-                if self._state.txn_statuses.may_be_aborted(*PERMIT.unpack(fence.permit)):
+            elif permit != NO_PERMIT:
+                if self._state.txn_statuses.may_be_aborted(*PERMIT.unpack(permit)):
                     return _LAPSED
             elif (refusal := self._refusal_unless_held(lock, token, clock_ms)) is not None:
                 return refusal
@@ -77,7 +76,7 @@ class Fences:
     def record(self, fence: Fence, token: int, *, is_step: bool) -> bool:
         """Records the `token` of an applied write with `fence`, if hand-made fences need that.
         Returns whether it has."""
-        lock, is_optional = fence.lock, isinstance(fence, LockFence) and not fence.is_recorded
+        lock, is_optional = fence.lock, not fence.is_recorded
         # A step must then not raise a record, because its intent has not claimed the token.
         if is_optional and (is_step or self.tokens.get(lock) is None):  # `refusal` has fetched it
             return False
