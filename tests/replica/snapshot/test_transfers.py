@@ -363,6 +363,23 @@ def test_the_number_and_size_of_chunks_in_flight_are_bounded() -> None:
     assert max(acknowledged.values()) > state_window.CHUNKS_MAX
 
 
+def test_late_copies_of_acknowledgements_restart_no_transfer():
+    scene, earlier = SnapshotScenario(), {}
+    scene.fall_behind()
+    deliver = scene.world.deliver
+
+    def repeat(sender, to, messages):
+        acks = [each for each in messages if isinstance(each[1], SnapshotAck)]
+        late = [earlier.setdefault(ack.stream, (group, ack)) for group, ack in acks]
+        deliver(sender, to, (*messages, *late))
+
+    scene.world.deliver = repeat
+    member = scene.come_back()
+    scene.check_end()
+    assert max(chunk.sequence for chunk in scene.chunks) > 1
+    assert member.host.parts.receiver.resumed == 0
+
+
 def test_an_engine_write_stall_delays_a_transfer_but_does_not_abort_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from kvstore.cluster.errors import RECOVERED_TWICE
-from kvstore.errors import Unavailable
+from kvstore.errors import OutcomeUnknown, Unavailable
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.recovery.driver import ClusterDriver
@@ -90,7 +90,8 @@ def return_recovered(driver: ClusterDriver, lost: Sequence[SimulatedNode]) -> No
 
 def _check_split_is_reported(driver: ClusterDriver, via: Sequence[str]) -> None:
     client = driver.open_client(via=via)
-    with suppress(Unavailable):
+    # The outcome is unknown if the deadline passes before the last attempt has been refused.
+    with suppress(Unavailable, OutcomeUnknown):
         driver.run_in_app(lambda: client.put(b"split", b""))
         raise Violation("a split is noticed", f"{', '.join(via)} acknowledged a write")
     try:

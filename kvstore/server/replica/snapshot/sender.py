@@ -113,11 +113,12 @@ class SnapshotSender(HostPart):
         stream = self._streams.get(key)
         if stream is None or stream.number != ack.stream:
             return
-        if ack.refused or ack.expected < stream.first_unacknowledged:
+        # A receiver that has lost the stream expects its first chunk.
+        if ack.refused or ack.expected == 0 < stream.first_unacknowledged:
             self._give_up(key)
             return
-        if ack.expected > stream.sequence:
-            return
+        if not stream.first_unacknowledged <= ack.expected <= stream.sequence:
+            return  # a later acknowledgement has overtaken this one
         while stream.first_unacknowledged < ack.expected:
             _, sent_s = stream.in_flight.popleft()
             stream.silent_ticks = 0
