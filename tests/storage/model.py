@@ -413,7 +413,8 @@ class Partition:
                     return StepStatus.CHANGED, None
                 continue
             ((lock, token),) = permits_in(Part([each], []))
-            if self._highest_token(lock) > token or self._unless_holder(lock, token):
+            is_outdated = self._highest_token(lock) > token or self._unless_holder(lock, token)
+            if is_outdated or self._waits(lock, token):
                 return StepStatus.FAILED, None
         writes = self._tried(part.then, clock_ms, is_step=True)
         return StepStatus.FAILED if writes is None else StepStatus.DONE, writes

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -61,6 +62,9 @@ _SNAPSHOT_WAIT_S: Final = 1.0
 _PIECE_PAUSE_S_MAX: Final = 0.25
 _SCAN_TICKS: Final = 4
 _TASKS_MAX: Final = 256
+_TASKS_PER_PRIMARY_MIN: Final = 16
+"""Each primary partition gets this many status checks even beyond _TASKS_MAX, because those of a
+partition that is down would take all places."""
 
 APPLYING_PIECES: Final = "a large transaction has committed, and is still being applied"
 
@@ -103,6 +107,8 @@ class IntentResolver:
         self._ticks = 0
         self._status_checks: dict[tuple[GroupId, bytes], asyncio.Task[None]] = {}
         """The running status checks, by group and transaction id."""
+        self._checks_of: Counter[GroupId] = Counter()
+        """The number of running status checks, by primary partition."""
         self._resolves: dict[GroupId, PendingResolves] = {}
         self._forgetting: dict[GroupId, asyncio.Task[None]] = {}
         self._piece_turn = asyncio.Lock()
@@ -150,7 +156,10 @@ class IntentResolver:
         age_ms_min = min(self._abandoned_after_ms, INTENT_MS_MAX)
         for intent in intents:
             is_due = clock_ms - intent.clock_ms >= age_ms_min and not resolves.knows(intent)
-            if is_due and len(self._status_checks) < _TASKS_MAX:
+            if is_due and (
+                len(self._status_checks) < _TASKS_MAX
+                or self._checks_of[self._group(intent.step.primary)] < _TASKS_PER_PRIMARY_MIN
+            ):
                 self.start_status_check(replica, intent)
         self._resolve_abandoned(replica)
 
@@ -187,9 +196,12 @@ class IntentResolver:
         if check_key not in self._status_checks:
             task = asyncio.get_running_loop().create_task(self._run_status_checks(replica, intent))
             self._status_checks[check_key] = task
-            task.add_done_callback(self._on_check_done)
+            primary = self._group(intent.step.primary)
+            self._checks_of[primary] += 1
+            task.add_done_callback(partial(self._on_check_done, primary))
 
-    def _on_check_done(self, task: asyncio.Task[None]) -> None:
+    def _on_check_done(self, primary: GroupId, task: asyncio.Task[None]) -> None:
+        self._checks_of[primary] -= 1
         if not task.cancelled() and (problem := task.exception()) is not None:
             self._host.fail(problem)
 

@@ -100,6 +100,11 @@ def test_both_fences_of_the_command_are_refused_after_later_holders(start, kv):
         kv.put("{job}key", "late", fence=fences[1])
 
 
+def test_the_command_runs_although_a_program_has_used_a_higher_token(start, kv):
+    kv.put("{job}key", "", fence=Fence(b"job", 1000))
+    assert start("echo", "ran").communicate(timeout=60) == ("ran\n", "")
+
+
 def test_a_taken_lock_is_waited_for_or_skipped(start: Start, kv: Client) -> None:
     with kv.lock("job", ttl=60, holder="host-a"):
         skipping, waiting = start("--no-wait", "echo", "ran"), start("echo", "ran")

@@ -78,14 +78,14 @@ def after_prepares(monkeypatch, write, action):
     monkeypatch.setattr(owner, "_prepare", prepare_and_act)
 
 
-def stalled(stage, monkeypatch, program, write, fence):
-    """Starts `write` of FAR, and holds back the requests of `program` once it has its permit."""
+def stalled(stage, monkeypatch, program, write, fence, key=FAR):
+    """Starts `write` of `key`, and holds back the requests of `program` once it has its permit."""
 
     async def stall(_run):
         program.holds = lambda _node, _request: True
 
     with monkeypatch.context() as patch:
         after_prepares(patch, write, stall)
-        task = program.start(WRITES[write](program.kv, FAR, fence))
+        task = program.start(WRITES[write](program.kv, key, fence))
         stage.until(lambda: program.held)
     return task

@@ -180,6 +180,22 @@ def test_a_holder_keeps_its_lock_beside_a_hundred_of_its_own_writes(stage):
     assert max(ages) < 0.15
 
 
+@pytest.mark.parametrize("is_atomic", [False, True])
+def test_a_range_delete_spares_the_lock_of_its_fence(stage, is_atomic):
+    holder, worker = stage.program(), stage.program()
+    kv, fence = worker.kv, held(holder).fence
+    worker.run(kv.put_many({NEAR: "1", FAR: "1", f"{LOCK}/data": "1"}))
+
+    async def delete_all(txn):
+        txn.delete_range(start="a")
+
+    worker.run(
+        kv.run(delete_all, fence=fence) if is_atomic else kv.delete_range(start="a", fence=fence)
+    )
+    assert worker.run(kv.count()) == 1
+    assert worker.run(kv.put(FAR, "2", fence=fence))
+
+
 def test_a_floor_refuses_the_fence_of_a_lock_that_has_survived_a_restore(stage):
     program = stage.program()
     fence = held(program).fence

@@ -7,7 +7,8 @@ from random import Random
 
 import pytest
 
-from kvstore import Fenced, LockTimeout, OutcomeUnknown
+from kvstore import Fenced, LockTimeout, OutcomeUnknown, Put, Unavailable
+from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.lock import lock_wait
 from kvstore.net.status import CallFailed, Code
 from kvstore.server.control import intent_resolver
@@ -16,6 +17,7 @@ from tests.simulation.locks.fenced import (
     FAR,
     LOCK,
     NEAR,
+    THIRD,
     WRITES,
     after_prepares,
     held,
@@ -141,6 +143,63 @@ def test_a_write_shares_no_permit_that_was_requested_before_its_call(stage, monk
         stage.result(calls[0])
 
 
+@pytest.mark.parametrize("late_key", [THIRD, f"{{{FAR}}}2"], ids=["elsewhere", "same permit"])
+def test_the_successor_waits_for_the_last_write_of_a_bulk_call(stage, monkeypatch, late_key):
+    holder, worker, write, late = stage.program(), stage.program(timeout_s=30), Dispatcher.write, []
+    lock = held(holder)
+
+    def write_late(dispatcher, kind, key, argument, *more):
+        if late or not argument.endswith(b"late"):
+            return write(dispatcher, kind, key, argument, *more)
+
+        async def send():
+            response.set_result(await write(dispatcher, kind, key, argument, *more))
+
+        response = dispatcher.loop.create_future()
+        late.append(send)
+        return response
+
+    monkeypatch.setattr(Dispatcher, "write", write_late)
+    worker.start(worker.kv.put_many({FAR: "1", late_key: "late"}, fence=lock.fence))
+    stage.wait(0.2)
+    holder.run(lock.release())
+    held(holder)
+    worker.run(late[0]())
+    assert holder.run(holder.kv.get_many([FAR, late_key])) == {FAR.encode(): b"1"}
+
+
+def test_permits_for_a_partition_that_is_down_hold_up_no_other_partition(monkeypatch):
+    monkeypatch.setattr(two_phase, "INTENTS_MAX", 32)
+    monkeypatch.setattr(intent_resolver, "_TASKS_MAX", 4)
+    with a_stage(replicas=1) as stage:
+        jobs, holder = stage.program(timeout_s=1), stage.program()
+        down, up = (key_in(each) for each in frozen_and_healthy(stage, monkeypatch))
+
+        async def job(number):
+            async with jobs.kv.lock(key_in(0, f"job/{number}/")) as lock:
+                with suppress(OutcomeUnknown, Unavailable):
+                    await jobs.kv.put(down, "1", fence=lock.fence)
+
+        for task in [jobs.start(job(number)) for number in range(40)]:
+            stage.result(task)
+        assert len(state_of(stage, 0).intents) == 32 // 8
+        fence = held(holder, ttl=0.3).fence
+        holder.run(holder.kv.transaction([], [Put(NEAR, "1"), Put(up, "1")], fence=fence))
+        stalled(stage, monkeypatch, holder, "put", fence, up)
+        holder.end_process()
+        began_s = stage.cluster.now_s
+        held(jobs)
+        assert stage.cluster.now_s - began_s < 0.3 + 1.2
+
+
+def frozen_and_healthy(stage, monkeypatch):
+    """Makes a node without the lock answer no request. Returns a partition there, and another."""
+    frozen = next(each for each in (1, 2, 3) if stage.leader(each) is not stage.leader(0))
+    for method in ("write", "read"):
+        monkeypatch.setattr(stage.leader(frozen).host, method, lambda *_: None)
+    return frozen, next(n for n in (1, 2, 3) if stage.leader(n) is not stage.leader(frozen))
+
+
 @pytest.mark.parametrize("event", ["leader moves", "nodes restart"])
 def test_a_permit_outlasts_its_leader(stage, monkeypatch, event):
     holder, worker = stage.program(), stage.program(timeout_s=60)
@@ -181,11 +240,7 @@ def test_a_write_whose_caller_has_left_delays_no_successor(stage, end):
 def test_a_wait_for_a_partition_that_is_down_names_it_and_need_not_block(monkeypatch, name):
     with a_stage(replicas=1) as stage:
         holder = stage.program(timeout_s=1)
-        lock, lost = (
-            held(holder),
-            next(n for n in (1, 2, 3) if stage.leader(n) is not stage.leader(0)),
-        )
-        monkeypatch.setattr(stage.leader(lost).host, "write", lambda *_: None)
+        lock, (lost, _) = held(holder), frozen_and_healthy(stage, monkeypatch)
         with pytest.raises(OutcomeUnknown):
             holder.run(holder.kv.put(key_in(lost), "1", fence=lock.fence))
         holder.run(lock.release())

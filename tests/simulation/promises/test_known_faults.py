@@ -81,7 +81,7 @@ def test_conflicts_of_new_clients_are_found(monkeypatch):
 
 
 def test_a_range_delete_that_is_sent_anew_is_found(monkeypatch):
-    async def delete_page(dispatcher, page, delete, _receipts, timeout_s):
+    async def delete_page(dispatcher, _send, page, delete, _receipts, timeout_s):
         async def delete_key(key, timeout_s):
             deadline_s = dispatcher.loop.time() + timeout_s
             return revision_of_write(

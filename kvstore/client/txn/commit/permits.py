@@ -26,7 +26,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.many import Send
 from kvstore.client.transport.retry import backoff_s
 from kvstore.client.txn.commit.lease import TxnLease, ignore_result
-from kvstore.client.txn.commit.parts import TxnPart, hold_lock, needs_permit
+from kvstore.client.txn.commit.parts import TxnPart, anchor_of, hold_lock, needs_permit
 from kvstore.client.txn.commit.two_phase import TwoPhaseCommit
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.change import (
@@ -118,14 +118,17 @@ async def _send_together(core: ClientCore, dispatcher: Dispatcher, share: _Share
     No write can join once the permit has been requested. It could otherwise take effect although
     the lock was lost before its call. Enforces invariant F3 of docs/internals/protocols.md.
     """
-    await asyncio.sleep(0)  # more writes may join, even if tasks start eagerly
-    writes = core.shared(_Waiting).pop(share)
-    began_s, deadline_s = dispatcher.loop.time(), min([each.deadline_s for each in writes])
+    writes = core.shared(_Waiting)[share]
     partitions = [dispatcher.partition_of(share.fence.lock), share.partition]
     try:
+        try:
+            await asyncio.sleep(0)  # more writes may join, even if tasks start eagerly
+        finally:
+            del core.shared(_Waiting)[share]
+        began_s, deadline_s = dispatcher.loop.time(), min([each.deadline_s for each in writes])
         if dispatcher.cluster.has_delays and not share.has_ticket:
             await dispatcher.tickets.admit(partitions, deadline_s)
-        resolve = await _send_until_permitted(core, dispatcher, share.fence, writes, deadline_s)
+        resolve = await _send_until_permitted(core, dispatcher, share, writes, deadline_s)
         if dispatcher.cluster.has_delays and not share.has_ticket:
             dispatcher.tickets.earn(partitions, deadline_s, deadline_s - began_s)
         if resolve is not None:
@@ -141,7 +144,7 @@ async def _send_together(core: ClientCore, dispatcher: Dispatcher, share: _Share
 async def _send_until_permitted(
     core: ClientCore,
     dispatcher: Dispatcher,
-    fence: Fence,
+    share: _Share,
     writes: Sequence[_Write],
     deadline_s: float,
 ) -> Future[Any] | None:
@@ -152,25 +155,29 @@ async def _send_until_permitted(
     resolve, attempt = None, 0
     while writes := [each for each in writes if not each.outcome.done()]:
         try:
-            resolve = await _Permit(core, dispatcher, fence, writes[0].key, deadline_s).use(writes)
+            resolve = await _Permit(core, dispatcher, share, deadline_s).use(writes)
         except TransactionConflict as conflict:
             attempt += 1
             wait_s = backoff_s(attempt, core.random)
             if dispatcher.loop.time() + wait_s >= deadline_s:
-                problem = f"the fence of lock {fence.lock!r} could not be checked: {conflict}"
+                problem = (
+                    f"lock {share.fence.lock!r} could not permit a write to partition"
+                    f" {share.partition}: {conflict}"
+                )
                 raise Unavailable(problem) from None
             await asyncio.sleep(wait_s)
     return resolve
 
 
 class _Permit(TwoPhaseCommit):
-    """One permit for writes to the partition of `key`."""
+    """One permit for writes to the partition of `share`."""
 
     def __init__(
-        self, core: ClientCore, dispatcher: Dispatcher, fence: Fence, key: bytes, deadline_s: float
+        self, core: ClientCore, dispatcher: Dispatcher, share: _Share, deadline_s: float
     ) -> None:
-        parts = {dispatcher.partition_of(key): TxnPart(anchor=key)}
-        hold_lock(dispatcher, parts, fence)
+        # The lock's partition limits the permits that name the same key as their primary.
+        parts = {share.partition: TxnPart(anchor=anchor_of(share.partition, dispatcher.partitions))}
+        hold_lock(dispatcher, parts, share.fence)
         super().__init__(core, dispatcher, parts, deadline_s)
         self._unanswered = 1
         """The writes that still need the permit, and one for `use` itself."""

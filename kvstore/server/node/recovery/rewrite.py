@@ -24,7 +24,7 @@ from kvstore.cluster.ids import (
     group_of,
     member_of,
 )
-from kvstore.cluster.levels import BASE_LEVEL, LEVEL
+from kvstore.cluster.levels import BASE_LEVEL, EXACT_FENCES, LEVEL
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.ready import HardState
@@ -125,6 +125,7 @@ class RecoveryRewrite:
                     members,
                     self.committed,
                     starts_history=self.starts_history,
+                    ends_exact_fences=self.map.level >= EXACT_FENCES,
                 )
             else:
                 delete_state(engine, group)

@@ -16,6 +16,7 @@ from kvstore.server.storage.apply.overlay import Overlay
 from kvstore.server.storage.state.partition_state import PartitionState
 
 LOCKED: Final = ChangeResult(ChangeStatus.HELD)
+_ENDED: Final = ChangeResult(ChangeStatus.FENCED)
 _LAPSED: Final = ChangeResult(ChangeStatus.LAPSED)
 
 
@@ -71,7 +72,9 @@ class Fences:
         # An acquisition whose token is below the record does not wait for intents.
         if (seen := self.highest_token(lock)) > token:
             return ChangeResult(ChangeStatus.FENCED, seen)
-        return self._refusal_unless_held(lock, token, clock_ms)
+        refusal = self._refusal_unless_held(lock, token, clock_ms)
+        # An intent with a higher token would raise the record beyond the next holder's token.
+        return refusal or (LOCKED if self._state.intents.has_other_token(lock, token) else None)
 
     def record(self, fence: Fence, token: int, *, is_step: bool) -> bool:
         """Records the `token` of an applied write with `fence`, if hand-made fences need that.
@@ -90,11 +93,11 @@ class Fences:
         self._records.fetch([lock])
         stored = self._records.get(lock)
         if stored is None or (0 < record_expiry_ms(stored) <= clock_ms and lock not in intents):
-            return ChangeResult(ChangeStatus.FENCED)
+            return _ENDED
         holder = version_and_create_revision(stored)[1]
         if holder != token:
             return ChangeResult(ChangeStatus.FENCED, holder if holder > token else 0)
-        return None
+        return _ENDED if self._state.txn_statuses.predates_recovery(token) else None
 
     def _token_of_holder(self, lock: bytes) -> int:
         """Returns the create revision of the key `lock` if that is here, and is a lock; or 0.

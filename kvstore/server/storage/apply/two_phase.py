@@ -126,6 +126,8 @@ class TwoPhaseApplier:
             if refusal is not None:
                 return refusal
             intent = Intent(index, clock_ms, step, claims)
+            if claims.permits and not self._has_room_for_permit(intent):
+                return StepResult(StepStatus.FULL)
         elif rules and step.transaction != intent.step.transaction:
             # No client sends this. A few bytes would run a large part again.
             return StepResult(StepStatus.ABORTED)
@@ -154,6 +156,10 @@ class TwoPhaseApplier:
         if step.piece and not self._intents.has_room_for_piece(step):
             return StepResult(StepStatus.FULL)
         return None
+
+    def _has_room_for_permit(self, intent: Intent) -> bool:
+        primary = intent.step.primary
+        return not intent.is_only_permit or self._intents.has_room_for_permit(primary, INTENTS_MAX)
 
     def _is_next(self, step: Prepare, index: Index) -> bool:
         """Returns whether the new prepare `step`, in the entry at `index`, continues what this

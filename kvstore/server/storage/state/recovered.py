@@ -25,6 +25,7 @@ def fast_forward_partition(
     committed: Container[bytes],
     *,
     starts_history: bool = False,
+    ends_exact_fences: bool = False,
 ) -> None:
     """Advances a partition's log index and revision to `index`, in one engine write.
 
@@ -35,6 +36,9 @@ def fast_forward_partition(
     A prepared transaction is kept only if its name (`public_txn_name`) is in `committed`.
     Client sessions are kept, because they record exactly the writes that survived. `state`
     must not be used afterwards.
+
+    With `ends_exact_fences`, the partition refuses the exact fences of all earlier holders. It may
+    have lost the entries in which their locks passed to others.
 
     With `starts_history`, a new history begins at `index`, as if a client had asked for it. Only
     a stored plan of releases 0.13.0 to 0.15.0 asks for that.
@@ -51,6 +55,8 @@ def fast_forward_partition(
         if not txn_status.is_decided:  # a lease would override the minimum start index
             state.txn_statuses.set(name, None)
     state.txn_statuses.set_min_start_index(index)
+    if ends_exact_fences:
+        state.txn_statuses.set_recovery_index(index)
     state.write_tables(batch)
     position = encode_position(index, index, term, state.clock_ms, state.forgotten_through)
     batch.put(state.state_key, position)
