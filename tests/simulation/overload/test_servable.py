@@ -5,8 +5,6 @@ call in a thousand may fail with it. `make chaos-overload` runs 200 seeds, and t
 KNOWN_FAILURES break this rule.
 """
 
-from dataclasses import replace
-
 import pytest
 
 from tests.simulation.overload.servable import Scenario, draw, run
@@ -15,7 +13,6 @@ pytestmark = pytest.mark.timeout(900)
 
 KNOWN_FAILURES = {
     11: "a node that is short of CPU makes one transaction take too long",
-    13: "in about one schedule of 10, a batch of locks beside bulk writers is refused in part",
     15: "each call beside bulk writers has a new client, which has earned no ticket",
     61: "a failover overloads the two remaining nodes",
     75: "workers begin after a node has run short of CPU, so they have earned no tickets",
@@ -24,7 +21,6 @@ KNOWN_FAILURES = {
 }
 SCENARIOS = {
     "batches": Scenario("batches", "transfer", 250, clients=1),
-    "locks": replace(draw(13), seed=15),
     "stalls": Scenario("steady", "update", 90, clients=4, trouble="stalls"),
     "bulk writers": Scenario("steady", "update", 40, clients=4, trouble="bulk writers"),
     "failover": Scenario("steady", "get", 80, clients=4, timeout_s=3, trouble="failover"),
