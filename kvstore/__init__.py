@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from kvstore.client.watch.change import Change as Change, ChangeKind as ChangeKind
     from kvstore.client.watch.live import AsyncLive as AsyncLive
     from kvstore.client.watch.watch import AsyncWatch as AsyncWatch
-    from kvstore.codec.change import Fence as Fence
+    from kvstore.codec.locks import Fence as Fence
     from kvstore.codec.record import Record as Record
     from kvstore.errors import (
         BatchFailed as BatchFailed,
@@ -153,7 +153,7 @@ _EXPORTS_BY_MODULE: Final = {
     "kvstore.client.watch.live": "AsyncLive",
     "kvstore.client.sync.live": "SyncLive",
     "kvstore.client.watch.watch": "AsyncWatch",
-    "kvstore.codec.change": "Fence",
+    "kvstore.codec.locks": "Fence",
     "kvstore.codec.record": "Record",
     "kvstore.errors": "BatchFailed ClientClosed ClusterReplaced ConditionFailed CounterOverflow"
     " DeadlineExceeded Fenced HistoryGone InvalidArgument KVStoreError LockLost"

@@ -7,9 +7,10 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, cast
 
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.change import Fence, decode_change_result
+from kvstore.codec.change import decode_change_result
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
+from kvstore.codec.locks import Fence
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.transaction import (

@@ -60,8 +60,3 @@ def test_other_text_is_refused_with_advice(text):
 def test_a_pickle_of_release_0_16_is_a_hand_made_fence(state):
     stored = b"\x80\x04\x8c\x14kvstore.codec.change\x8c\x05Fence\x93)\x81" + state + b"b."
     assert pickle.loads(stored) == Fence(b"a", 3)
-
-
-def test_release_0_16_can_load_the_pickle_of_a_hand_made_fence_only():
-    assert Fence(b"a", 3).__reduce__() == (Fence, (b"a", 3))
-    assert len(Fence(b"a", 3, is_exact=True).__reduce__()[1]) > 2

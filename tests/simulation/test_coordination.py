@@ -7,7 +7,7 @@ import pytest
 from kvstore.client.lock import campaign
 from kvstore.client.lock.lock import Lock
 from kvstore.client.lock.registration import Registration
-from kvstore.codec.change import Fence
+from kvstore.codec.locks import Fence
 from kvstore.proof.simulation.campaign import Task, run_task
 from tests.simulation.seeds import run_without_failure
 

@@ -14,7 +14,7 @@ from kvstore.client.dispatch.read_sections import SessionReads
 from kvstore.client.lock.lock import Lock
 from kvstore.client.scan.scan import AsyncScan
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec.change import Fence
+from kvstore.codec.locks import Fence
 from kvstore.codec.read_level import encode_level_read
 from kvstore.proof.simulation.faults import PROFILES
 from tests.simulation.seeds import (

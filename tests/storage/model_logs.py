@@ -5,14 +5,9 @@ from __future__ import annotations
 from struct import pack
 
 from kvstore.codec import steps
-from kvstore.codec.change import (
-    PERMIT,
-    Action,
-    Fence,
-    Mutation,
-    encode_change,
-)
+from kvstore.codec.change import PERMIT, Action, Mutation, encode_change
 from kvstore.codec.command import Floors, OperationKind, encode_floors
+from kvstore.codec.locks import Fence
 from kvstore.codec.read_only import ReadOnlyChange, ReadOnlyPrefix, encode_read_only_change
 from kvstore.codec.transaction import (
     KEYS_END,

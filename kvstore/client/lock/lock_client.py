@@ -7,7 +7,7 @@ from typing import Protocol
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
-from kvstore.codec.change import Fence
+from kvstore.codec.locks import Fence
 from kvstore.codec.record import Record
 from kvstore.operations import Compare, Operation, TransactionResult
 from kvstore.operations.arguments import UNSET, Unset

@@ -13,7 +13,7 @@ from kvstore.client.lock.registration import Registration
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.client.values import V
 from kvstore.client.waits import WaitEnded
-from kvstore.codec.change import Fence
+from kvstore.codec.locks import Fence
 from kvstore.errors import ClientClosed
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 

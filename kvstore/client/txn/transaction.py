@@ -19,7 +19,7 @@ from kvstore.operations.arguments import UNSET, Unset, as_bytes, checked_flag
 
 if TYPE_CHECKING:
     from kvstore.client.base import AnyClient, ClientBase
-    from kvstore.codec.change import Fence
+    from kvstore.codec.locks import Fence
 
 
 class AsyncTransaction(TransactionWrites[V]):

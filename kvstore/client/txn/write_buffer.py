@@ -5,16 +5,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from kvstore.client.txn.if_value import TypedCondition
-from kvstore.codec.change import (
-    Action,
-    ChangeStatus,
-    Fence,
-    Mutation,
-    apply_change,
-    keeps_expiry,
-)
+from kvstore.codec.change import Action, ChangeStatus, Mutation, apply_change, keeps_expiry
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
+from kvstore.codec.locks import Fence
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import change_of
 from kvstore.operations.operation import encode_mutation, rejection_error

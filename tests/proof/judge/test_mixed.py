@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.codec.change import Fence
+from kvstore.codec.locks import Fence
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.call import (
     AccessAction,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.codec.byteslist import decode_positions
-from kvstore.codec.change import Action, Fence, Mutation, encode_change, increment_operand
+from kvstore.codec.change import Action, Mutation, encode_change, increment_operand
 from kvstore.codec.command import (
     OPERATIONS,
     STEP_KINDS,
@@ -14,6 +14,7 @@ from kvstore.codec.command import (
     Origin,
 )
 from kvstore.codec.key_ranges import KeyRangeSet
+from kvstore.codec.locks import Fence
 from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.codec.transaction import (

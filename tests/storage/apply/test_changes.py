@@ -12,9 +12,9 @@ from kvstore.codec.change import (
     Action,
     ChangeResult,
     ChangeStatus,
-    Fence,
     decode_change_result,
 )
+from kvstore.codec.locks import Fence
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.transaction import (

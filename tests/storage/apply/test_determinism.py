@@ -9,14 +9,9 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.change import (
-    Action,
-    Fence,
-    Mutation,
-    encode_change,
-    increment_operand,
-)
+from kvstore.codec.change import Action, Mutation, encode_change, increment_operand
 from kvstore.codec.command import OperationKind, RequestId, encode_command, with_clock
+from kvstore.codec.locks import Fence
 from kvstore.codec.transaction import (
     Comparison,
     Operations,

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.codec.change import Action, ChangeStatus, Fence, decode_change_result
+from kvstore.codec.change import Action, ChangeStatus, decode_change_result
 from kvstore.codec.command import OperationKind, RequestId, encode_command, with_rules
+from kvstore.codec.locks import Fence
 from kvstore.codec.results import CommandOutcome, Refusal, decode_results
 from kvstore.codec.steps import (
     WRITES_MAX,

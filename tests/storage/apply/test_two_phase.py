@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from kvstore.codec.change import Action, ChangeStatus, Fence
+from kvstore.codec.change import Action, ChangeStatus
 from kvstore.codec.command import OperationKind, RequestId, encode_command
+from kvstore.codec.locks import Fence
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, Refusal, decode_results
 from kvstore.codec.steps import (

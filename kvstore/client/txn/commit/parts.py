@@ -12,8 +12,8 @@ from kvstore.client.dispatch.key_calls import KeyDispatcher
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.change import Fence
 from kvstore.codec.limits import Limits
+from kvstore.codec.locks import Fence
 from kvstore.codec.routing import ANCHOR_PREFIX, key_hash
 from kvstore.codec.transaction import (
     OPERATIONS_MAX,

@@ -29,15 +29,9 @@ from kvstore.client.txn.commit.lease import TxnLease, ignore_result
 from kvstore.client.txn.commit.parts import TxnPart, anchor_of, hold_lock, needs_permit
 from kvstore.client.txn.commit.two_phase import TwoPhaseCommit
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec.change import (
-    NO_PERMIT,
-    PERMIT,
-    ChangeResult,
-    ChangeStatus,
-    Fence,
-    encode_change_result,
-)
+from kvstore.codec.change import NO_PERMIT, PERMIT, ChangeResult, ChangeStatus, encode_change_result
 from kvstore.codec.command import OperationKind
+from kvstore.codec.locks import Fence
 from kvstore.codec.steps import Resolve, encode_resolve
 from kvstore.codec.transaction import has_lapsed, with_permit
 from kvstore.errors import Fenced, KVStoreError, Outcome, TransactionConflict, Unavailable

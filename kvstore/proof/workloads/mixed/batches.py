@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.codec.change import Fence
+from kvstore.codec.locks import Fence
 from kvstore.errors import BatchFailed, KVStoreError
 from kvstore.proof.judge.call import AccessAction, AtomicScope, Feature, KeyAccess, MixedCall
 from kvstore.proof.workloads.mixed.actor import Actor

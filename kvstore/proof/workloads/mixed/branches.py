@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from kvstore.codec.change import Fence
+from kvstore.codec.locks import Fence
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, CounterOverflow, Fenced, KVStoreError, NotANumber
 from kvstore.operations import Compare, Get, OperationResult, TransactionResult

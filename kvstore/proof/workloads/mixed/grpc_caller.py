@@ -7,7 +7,7 @@ from random import Random
 from typing import Any, Final
 
 from kvstore import AsyncClient
-from kvstore.codec.change import Fence
+from kvstore.codec.locks import Fence
 from kvstore.codec.record import Record
 from kvstore.errors import (
     ConditionFailed,

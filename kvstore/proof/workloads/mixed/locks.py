@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from kvstore.client.lock.lock import Lock
-from kvstore.codec.change import Fence
+from kvstore.codec.locks import Fence
 from kvstore.proof.judge.call import Feature, MixedCall
 from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.reads import read_key

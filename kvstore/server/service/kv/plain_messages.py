@@ -12,7 +12,8 @@ from datetime import timedelta
 from typing import Any, Final
 
 from kvstore.client.consistency import STALENESS_S_MAX, Consistency, Level, Receipt, Seen, Stale
-from kvstore.codec.change import TTL_MS_MAX, Fence
+from kvstore.codec.change import TTL_MS_MAX
+from kvstore.codec.locks import Fence
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import Subject
 from kvstore.errors import InvalidArgument

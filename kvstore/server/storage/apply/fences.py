@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.codec.change import NO_PERMIT, PERMIT, ChangeResult, ChangeStatus, Fence
+from kvstore.codec.change import NO_PERMIT, PERMIT, ChangeResult, ChangeStatus
 from kvstore.codec.command import ALL_LOCKS
-from kvstore.codec.lock_marks import OWNER_BYTES, has_lock_mark
+from kvstore.codec.locks import OWNER_BYTES, Fence, has_lock_mark
 from kvstore.codec.record import HEADER_BYTES, record_expiry_ms, version_and_create_revision
 from kvstore.server.storage.apply.overlay import Overlay
 from kvstore.server.storage.state.partition_state import PartitionState
