@@ -181,7 +181,7 @@ def test_a_closed_output_pipe_is_exit_code_141() -> None:
         ("", "de", ["delete", "delete-range"]),
         ("", "se", []),
         ("", "ex", ["exists", "exit", "explain", "export"]),
-        ("help", "loc", ["local", "locate", "lock"]),
+        ("help", "loc", ["local", "locate", "lock", "locks"]),
         ("help", "ti", []),
         ("local", "st", ["start", "status", "stop"]),
         ("put a b", "--if-", ["--if-absent", "--if-revision", "--if-value"]),

@@ -9,7 +9,7 @@ import json
 import sys
 
 from kvstore.codec.change import Action
-from kvstore.codec.command import OperationKind, encode_command, with_clock, with_rules
+from kvstore.codec.command import RULES, OperationKind, encode_command, with_clock, with_rules
 from kvstore.codec.record import HEADER_BYTES
 from kvstore.codec.transaction import Comparison, Relation, Subject
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
@@ -57,7 +57,7 @@ def large_log() -> list[bytes]:
     use = _command(*reads, *_uses_of_long_values())
     retention = encode_retention(RetentionCommand(is_enabled=True, previous=True))
     history = encode_command(bytes([OperationKind.HISTORY]), [b""], [retention])
-    return [fill, ballast, use, fill, with_rules(use), history, fill, with_rules(use)]
+    return [fill, ballast, use, fill, with_rules(use, RULES), history, fill, with_rules(use, RULES)]
 
 
 if __name__ == "__main__":

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 from typing import NamedTuple
 
@@ -18,7 +17,6 @@ class Cap(NamedTuple):
 
 
 CAPS = (
-    Cap("rows FENCES", math.inf, "use/locks.md", "Each name of a lock leaves a record forever"),
     Cap("bytes log", 5 * SEGMENT_BYTES, "operate/sizing.md", "| the commit log | at about four"),
     Cap(
         r"length LogStore._cache|objects .*\.Entry",

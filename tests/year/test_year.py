@@ -47,7 +47,7 @@ def test_nothing_grows_and_no_call_fails_in_a_year(plan, tmp_path) -> None:
         ("descriptors", (20, 120, 120), False),
         ("descriptors", (40, 20, 40), False),
         ("rows SESSIONS", (0, 8, 16), True),
-        ("rows FENCES", (100, 200, 300), False),
+        ("rows FENCES", (100, 200, 300), True),
         ("bytes log", (SEGMENT_BYTES, 2 * SEGMENT_BYTES, 3 * SEGMENT_BYTES), False),
         ("bytes log", (6 * SEGMENT_BYTES,) * 3, True),
     ],

@@ -2,9 +2,11 @@
 
 import pytest
 
-from kvstore import Fence, Fenced, Unavailable
+from kvstore import Fence, Fenced, Put, Unavailable
 from kvstore.client.lock import lock_wait
 from kvstore.cluster.levels import LEVEL
+from kvstore.codec.command import encode_command
+from kvstore.server.replica import proposer
 from tests.simulation.locks.fenced import FAR, LOCK, NEAR, WRITES, held, recorded_tokens
 from tests.simulation.stage import a_stage, key_in
 
@@ -46,6 +48,18 @@ def test_a_program_may_count_its_own_tokens_in_a_key_of_their_name(stage):
     program.run(program.kv.put(NEAR, ""))
     assert program.run(program.kv.put(epoch, "1", ttl=60)) > 1
     assert program.run(program.kv.put(NEAR, "own", fence=Fence(epoch.encode(), 1)))
+
+
+def test_no_entry_has_the_new_rules_until_the_upgrade_has_ended(monkeypatch):
+    """A leader also proposes entries of its own, such as resolves ahead of a client's write."""
+    monkeypatch.setattr(proposer, "resolves_ahead", lambda *_: [encode_command(b"", [], [])])
+    with a_stage(old_nodes=["n3"]) as stage:
+        program = stage.program()
+        for each in (0, 1):
+            stage.transfer(each, stage.cluster.machines["n1"])
+        program.run(program.kv.transaction([], [Put(NEAR, "1"), Put(FAR, "1")]))
+        stage.wait(1)
+        assert stage.cluster.kernel.violation is None
 
 
 def test_fences_are_hand_made_until_the_upgrade_has_ended():

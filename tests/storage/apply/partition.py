@@ -16,7 +16,7 @@ from kvstore.codec.change import (
     encode_change,
     increment_operand,
 )
-from kvstore.codec.command import OperationKind, encode_command, with_clock, with_rules
+from kvstore.codec.command import RULES, OperationKind, encode_command, with_clock, with_rules
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.transaction import (
@@ -96,7 +96,10 @@ class Partition:
         if clock_ms is not None:
             data = with_clock(data, clock_ms)
         work = [
-            (self.state.applied_index + 1, with_rules(data) if self.tags_rules_version else data)
+            (
+                self.state.applied_index + 1,
+                with_rules(data, RULES) if self.tags_rules_version else data,
+            )
         ]
         [[result]] = apply_commands(self.engine, [(self.state, work)])
         results = decode_results(result)

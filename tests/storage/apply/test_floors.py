@@ -1,7 +1,7 @@
 """Skipping revisions, as a restore does, leaves the history of changes intact."""
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.command import Floors, OperationKind, encode_floors, with_rules
+from kvstore.codec.command import RULES, Floors, OperationKind, encode_floors, with_rules
 from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
@@ -17,7 +17,9 @@ def test_skipping_revisions_emits_no_event_and_keeps_the_events_around_it() -> N
             [(OperationKind.HISTORY, b"", encode_retention(RetentionCommand(is_enabled=True)))]
         ),
         command([put(b"before")]),
-        with_rules(command([(OperationKind.RAISE_FLOORS, b"", encode_floors(Floors(1000, 0)))])),
+        with_rules(
+            command([(OperationKind.RAISE_FLOORS, b"", encode_floors(Floors(1000, 0)))]), RULES
+        ),
         command([put(b"after")]),
     ]
     for entry in enumerate(log, 1):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.codec.change import Action, ChangeStatus, decode_change_result
-from kvstore.codec.command import OperationKind, RequestId, encode_command, with_rules
+from kvstore.codec.command import RULES, OperationKind, RequestId, encode_command, with_rules
 from kvstore.codec.locks import Fence
 from kvstore.codec.results import CommandOutcome, Refusal, decode_results
 from kvstore.codec.steps import (
@@ -147,7 +147,7 @@ def test_a_client_of_0_1_0_must_retry_a_fenced_write_that_has_to_wait(new: Parti
     kind, key, argument = fenced(b"former", 1)
     command = encode_command(bytes([kind]), [key], [argument], RequestId(b"C" * 16, 1, 1, 0))
     index = new.state.applied_index + 1
-    [[result]] = apply_commands(new.engine, [(new.state, [(index, with_rules(command))])])
+    [[result]] = apply_commands(new.engine, [(new.state, [(index, with_rules(command, RULES))])])
     assert decode_results(result) == Refusal(CommandOutcome.WINDOW_FULL, index - 1)
 
 
