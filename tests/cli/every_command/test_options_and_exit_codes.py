@@ -53,7 +53,7 @@ def options_of(command: str) -> Iterator[tuple[Action, list[str]]]:
         if action.nargs == 0:
             yield action, [name]
             continue
-        for value in (*map(str, action.choices or ()), "7", "7s", "1"):
+        for value in (*map(str, action.choices or ()), "7", "7s", "1", "exact-1-61"):
             with suppress(ConfigurationError):
                 parser.convert_option(name, value, name)
                 break
