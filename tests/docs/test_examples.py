@@ -1,6 +1,6 @@
 """Runs every Python block of the pages on the client, and of the recipes, on a real cluster and on
-a model. Blocks that use `run`, `begin`, `sizes` or a snapshot run only on the cluster, because the
-model has none of them."""
+a model. Blocks that use `run`, `begin`, `sizes`, `locks` or a snapshot run only on the cluster,
+because the model has none of them."""
 
 from __future__ import annotations
 
@@ -48,7 +48,9 @@ def _examples(page: Path) -> list[Any]:
 
 EXAMPLES = [example for page in PAGES for example in _examples(page)]
 ON_THE_MODEL = [
-    each for each in EXAMPLES if not re.search(r"\.(run|begin|snapshot|sizes)\(", each.values[0])
+    each
+    for each in EXAMPLES
+    if not re.search(r"\.(run|begin|snapshot|sizes|locks)\(", each.values[0])
 ]
 
 
