@@ -2,9 +2,9 @@
 
 Locks lie among ordinary keys, and only their values reveal them. So the listing scans the sizes of
 the records, and fetches only the values that are small enough and expire. A lock shares its
-partition with its queue, so each partition is searched by itself.
+partition with its queue, so each partition is searched separately.
 
-A program in another language may hold a lock with a value that lacks the mark (lock_records.py).
+A program in another language may hold a lock with a value that lacks the mark (codec/locks.py).
 Only a queue proves that such a key is a lock.
 """
 
@@ -22,7 +22,7 @@ from kvstore.client.dispatch.read_sections import ScanSection, TtlReads
 from kvstore.client.lock.holder import HOLDER_BYTES_MAX, holder_in
 from kvstore.client.lock.lock_queue import lock_and_owner_of
 from kvstore.client.lock.parts import LockPart, lock_part
-from kvstore.client.lock_records import QUEUE_INFIX, QUEUE_MARKER
+from kvstore.client.lock_records import QUEUE_INFIX
 from kvstore.client.outcomes import gather_all
 from kvstore.client.scan.range_ops import (
     COUNTED_AT_ONCE,
@@ -35,6 +35,7 @@ from kvstore.client.scan.ranges import ScanRange, parse_range
 from kvstore.client.scan.scan_part import LivePageSource
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
+from kvstore.codec.locks import OWNER_BYTES
 from kvstore.codec.record import Record
 from kvstore.codec.scan import Page, Scan, unpack_sizes
 
@@ -42,7 +43,6 @@ _PAGE_BYTES: Final = 4 << 20
 """How much a node reads for one page."""
 _READS_AT_ONCE: Final = 256
 """For each partition."""
-_OWNER_BYTES: Final = len(QUEUE_MARKER)
 
 type _Waiters = dict[bytes, set[bytes]]
 """The owner ids in the queue of each lock, by the lock's full key."""
@@ -167,8 +167,8 @@ class _Search:
 def _possible_parts(page: Page) -> Iterator[bytes]:
     """Yields the keys of a page of sizes that may be locks, or belong to their queues."""
     for key, size, has_ttl in zip(page.keys, *unpack_sizes(page.records), strict=True):
-        is_small = size <= _OWNER_BYTES + HOLDER_BYTES_MAX
-        if has_ttl and is_small and (size >= _OWNER_BYTES or QUEUE_INFIX in key):
+        is_small = size <= OWNER_BYTES + HOLDER_BYTES_MAX
+        if has_ttl and is_small and (size >= OWNER_BYTES or QUEUE_INFIX in key):
             yield key
 
 
@@ -181,5 +181,5 @@ def _described(key: bytes, record: Record, ttl: Record | None, owners: set[bytes
     token = record.create_revision
     ttl_ms = ttl.expiry_ms if ttl is not None and ttl.create_revision == token else 0
     # A new holder may have its entry until it confirms the lock.
-    waiters = len(owners - {record.value[:_OWNER_BYTES]})
+    waiters = len(owners - {record.value[:OWNER_BYTES]})
     return HeldLock(key, holder_in(record.value), token, ttl_ms / 1000, waiters)

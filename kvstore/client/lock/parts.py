@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import Enum, auto
 
 from kvstore.client.lock_records import QUEUE_MARKER, is_lock_record
+from kvstore.codec.locks import has_lock_mark
 
 
 class LockPart(Enum):
@@ -21,4 +22,4 @@ def lock_part(key: bytes, value: bytes) -> LockPart | None:
         return None
     if value == QUEUE_MARKER:
         return LockPart.MARKER
-    return LockPart.LOCK if is_lock_record(b"", value) else LockPart.ENTRY  # needs its key
+    return LockPart.LOCK if has_lock_mark(value) else LockPart.ENTRY

@@ -15,7 +15,7 @@ from tests.support.both_clients import run_program, with_both_clients
 from tests.support.waiting import block_until, until
 
 NAME = "{jobs}leader"
-LONG_S, PATIENCE_S = 600, 30
+LONG_S, TIMEOUT_S = 600, 30
 
 
 def stored_keys(cluster: FakeCluster) -> list[bytes]:
@@ -183,6 +183,6 @@ def test_another_thread_can_end_an_entry(background: BackgroundCluster, closes, 
             entry = threads.submit(campaign.__enter__)
             block_until(lambda: len(stored_keys(cluster)) > 1 or entry.done())
             (campaign if closes == "campaign" else own).close()
-            assert isinstance(entry.exception(PATIENCE_S), error)
+            assert isinstance(entry.exception(TIMEOUT_S), error)
             assert stored_keys(cluster) == [NAME.encode()]
         assert kv.lock(NAME).holder() is None

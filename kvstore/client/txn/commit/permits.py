@@ -76,8 +76,9 @@ def permit_sender(
 
     In an overload, a permit waits for a ticket, unless the caller `has_ticket`.
     """
-    is_exact = fence is not None and fence.is_exact
-    return partial(_write, core, cast("Fence", fence), has_ticket) if is_exact else None
+    if fence is None or not fence.is_exact:
+        return None
+    return partial(_write, core, fence, has_ticket)
 
 
 def _write(
