@@ -164,12 +164,14 @@ class _Gate:
 
 @contextmanager
 def a_stage(*, seed: int = 1, old_nodes: Sequence[str] = (), **settings: object) -> Iterator[Stage]:
-    """Yields a running stage. The `old_nodes` announce the level of the previous release."""
+    """Yields a running stage. The `old_nodes` announce the level of the previous release, which has
+    then also founded the cluster."""
     stage = Stage(a_cluster(Kernel(seed, RunTrace()), None, **settings))
     try:
         for name in old_nodes:
             stage.cluster.machines[name].level = BASE_LEVEL
         for node in stage.cluster.machines.values():
+            node.founding_level = BASE_LEVEL if old_nodes else node.level
             node.start()
         stage.wait(6.0)
         yield stage

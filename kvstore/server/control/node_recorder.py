@@ -65,7 +65,9 @@ class NodeRecorder:
         incarnations = {
             replica: handshake.incarnation
             for replica, handshake in sorted(self._handshakes.items())
-            if (node := cluster_map.replica(replica)) is not None and not node.incarnation
+            if (node := cluster_map.replica(replica)) is not None
+            and not node.incarnation
+            and handshake.level >= cluster_map.level  # it may have called before the map existed
         }
         if incarnations:
             return [RecordIncarnations(incarnations)]

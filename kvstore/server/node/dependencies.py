@@ -14,7 +14,7 @@ from typing import Protocol
 
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import GroupId, ReplicaId
-from kvstore.cluster.levels import BASE_LEVEL, LEVEL
+from kvstore.cluster.levels import LEVEL
 from kvstore.generated.kvstore.v1.kv_pb2 import BatchRequest
 from kvstore.net.http2.handler import Handler
 from kvstore.net.wire.peer import PeerHandshake
@@ -139,8 +139,8 @@ class NodeDependencies:
     """The most client sessions that a partition keeps. Must be equal on all nodes of a cluster."""
     level: int = LEVEL
     """The highest feature level that the node supports (kvstore/cluster/levels.py)."""
-    founding_level: int = BASE_LEVEL
-    """The feature level of a new cluster. The simulator lowers it, to stand in for old data."""
+    founding_level: int = LEVEL
+    """The highest feature level of a new cluster. The simulator lowers it, to imitate old data."""
     open_channel_for: Callable[[Login], OpenChannel] | None = None
     """Given a forwarding login, opens channels that forward its user's calls. If None,
     `open_channel` serves all users.
