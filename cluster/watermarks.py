@@ -40,6 +40,22 @@ class Watermark:
 
 
 @dataclass(frozen=True, slots=True)
+class LogStart:
+    """The end of the entries of one group that were created before a run began.
+
+    If the run began on a rolled-back volume, the two branches of the log share these entries.
+    """
+
+    run: int
+    term: int
+    """The log's last term when the run began. Any entry of a later term may be new."""
+    index: int = 0
+    """The last entry of that term, or 0 until an entry of a later term is applied."""
+    revision: int = 0
+    """The partition's revision at that entry. For the meta group, the changes of users by then."""
+
+
+@dataclass(frozen=True, slots=True)
 class LogProgress:
     """What a node announces about its commit log."""
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 import shutil
 import time
+from contextlib import ExitStack, closing
 from datetime import datetime
 
+from tests.drills.application import Connection
 from tests.drills.bank import TOTAL
 from tests.drills.commands import TIMEOUT_S
 from tests.drills.drill import Drill
@@ -153,50 +155,87 @@ def roll_back(drill: Drill, source: Source) -> None:
     _protect_again(drill)
 
 
-def roll_back_unevenly(drill: Drill, *, is_written: bool) -> None:
-    """Two volumes are older than the third, and start first.
+def roll_back_unevenly(drill: Drill, *, writer: str | None) -> None:
+    """Two volumes were copied during transfers, are older than the third, and start first.
 
-    With `is_written`, a client changes one of their partitions before the third node starts.
+    Before the third node starts, their `writer` is a client, or a gateway that nobody has stopped.
     """
     drill.set_up(3)
-    site, shell, ledger = drill.main, drill.shell, drill.ledger
-    volumes, copies = site.cluster.data_dir, shell.folder / "copies"
+    site, shell = drill.main, drill.shell
     newest, *older = drill.random.sample(site.nodes, 3)
     _ordinary_day(drill)
-    site.kill()
-    for node in older:
-        shutil.copytree(volumes / node, copies / node)
-    site.cluster.up()
+    with ExitStack() as forgotten:
+        if writer == "gateway":
+            gateway = forgotten.enter_context(closing(Connection(shell, site, "app.token")))
+            forgotten.enter_context(gateway.redis.pubsub()).subscribe("idle")
+        saved = _put_back_older_volumes(drill, newest, older)
+        for node in older:
+            site.cluster.start(node, wait=False)
+        block_until(lambda: shell.start(f"count {site.flags}").wait().code == 0, within_s=TIMEOUT_S)
+        if writer == "client":
+            shell.run(f"put late write {site.flags}")
+        elif writer == "gateway":
+            before = _revisions(drill)
+            block_until(lambda: _revisions(drill) != before, "a renewal", within_s=TIMEOUT_S)
+        site.cluster.start(newest, wait=False)
+        plan = _recover_with_choice(drill, {"client": "older", "gateway": "newer"}.get(writer))
+    drill.excuse_outdated_nodes()
+    drill.start_application(site)
+    assert site.guests(shell) == drill.ledger.users
+    assert drill.bank.total(site) == TOTAL
+    set_aside = dict(re.findall(r"(\w+) may have .* saves them as (\S+) ", plan))
+    assert set_aside.keys() == {"client": {newest}, "gateway": {*older}}.get(writer, set()), plan
+    if writer == "client":
+        assert drill.app.kv.get("late") == b"write"
+        file = next((site.cluster.data_dir / newest).rglob(set_aside[newest]))
+        shutil.copy(file, shell.folder / "nightly.backup")
+        return_to_one_moment(drill, Loss(time.time(), Source.FILE, saved))
+    require_equal(drill.app.read(), saved, "after the recovery")
+    _protect_again(drill)
+
+
+def _put_back_older_volumes(drill: Drill, newest: str, older: list[str]) -> State:
+    """Leaves all nodes stopped. Returns the state that only the volume of `newest` has."""
+    site, shell = drill.main, drill.shell
+    volumes, copies = site.cluster.data_dir, shell.folder / "copies"
+    with drill.bank.transferring(site):
+        for node in older:
+            site.cluster.pause(node)
+        for node in older:
+            shutil.copytree(volumes / node, copies / node)
+        for node in older:
+            site.cluster.resume(node)
     drill.change_users(site)
-    saved = _doomed_work(drill)
+    with drill.bank.transferring(site):
+        saved = _doomed_work(drill)
     drill.stop_backup()
     _stop_services(drill)
+    assert drill.bank.total(site) == TOTAL
     block_until(lambda: shell.start(f"scrub {site.flags}").wait().code == 0, within_s=TIMEOUT_S)
     for node in (newest, *older):
         site.cluster.stop(node)
     for node in older:
         shutil.rmtree(volumes / node)
         (copies / node).rename(volumes / node)
+    return saved
 
-    for node in older:
-        site.cluster.start(node, wait=False)
-    block_until(lambda: shell.start(f"count {site.flags}").wait().code == 0, within_s=TIMEOUT_S)
-    if is_written:
-        shell.run(f"put late write {site.flags}")
-    site.cluster.start(newest, wait=False)
-    plan = shell.run(f"recover --rolled-back --yes --keep-tokens {site.flags}").out
-    drill.excuse_outdated_nodes()
-    drill.start_application(site)
-    assert site.guests(shell) == ledger.users
-    set_aside = re.search(rf"{newest} .* saves them as (\S+) ", plan)
-    assert bool(set_aside) == is_written, plan
-    if set_aside:
-        assert drill.app.kv.get("late") == b"write"
-        file = next((volumes / newest).rglob(set_aside[1]))
-        shutil.copy(file, shell.folder / "nightly.backup")
-        return_to_one_moment(drill, Loss(time.time(), Source.FILE, saved))
-    require_equal(drill.app.read(), saved, "after the recovery")
-    _protect_again(drill)
+
+def _revisions(drill: Drill) -> dict[bytes, int]:
+    """Returns the revision of each key without a TTL."""
+    with drill.client(drill.main, "ada") as kv:
+        return {key: each.mod_revision for key, each in kv.scan_records() if not each.expiry_ms}
+
+
+def _recover_with_choice(drill: Drill, keep: str | None) -> str:
+    """Returns the plan of a recovery, which must ask if `keep` is given, and only then."""
+    line = f"recover --rolled-back --yes --keep-tokens {drill.main.flags}"
+    if keep is None:
+        return drill.shell.run(line).out
+    question = drill.shell.start(line).wait()
+    assert question.code == 2, question
+    line = re.search(rf"kvstore (recover .*--keep {keep} .*)", question.out)[1]
+    first = drill.interrupt(line)
+    return (first.out if first else "") + drill.shell.run(line).out
 
 
 def lose_all_nodes(drill: Drill, source: Source) -> None:

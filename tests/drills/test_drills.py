@@ -15,7 +15,7 @@ from tests.drills.repairs import Source
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 
-SEEDS = 33
+SEEDS = 36
 RECOVERIES = {
     **{f"partitions-{s}": partial(runbooks.lose_majority, source=s, nodes=4) for s in Source},
     **{f"majority-{s}": partial(runbooks.lose_majority, source=s, nodes=3) for s in Source},
@@ -29,8 +29,9 @@ KINDS: dict[str, Callable[[Drill], None]] = {
     "site-rebuilt": partial(runbooks.lose_site, returns=False),
     "rehearsal": runbooks.rehearse,
     "undo": runbooks.undo_mistake,
-    "uneven-idle": partial(runbooks.roll_back_unevenly, is_written=False),
-    "uneven-written": partial(runbooks.roll_back_unevenly, is_written=True),
+    "uneven-idle": partial(runbooks.roll_back_unevenly, writer=None),
+    "uneven-written": partial(runbooks.roll_back_unevenly, writer="client"),
+    "uneven-gateway": partial(runbooks.roll_back_unevenly, writer="gateway"),
 }
 
 

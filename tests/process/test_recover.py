@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import io
 import json
+import shlex
+import shutil
 import sys
 import time
 from pathlib import Path
@@ -158,3 +160,40 @@ def test_a_backup_of_a_crashed_survivor_restores_its_writes(
         restored = command("--endpoints", cluster.endpoints, "restore", file, "--verify")
         assert restored.code == 0, restored.err
         assert dict(kv.scan()) == records
+
+
+def test_a_rollback_with_two_written_branches_asks_and_saves_the_branch_that_loses(
+    command: Command, tmp_path: Path
+) -> None:
+    volumes, older = tmp_path / "cluster", ("n1", "n2")
+    with LocalCluster(partitions=2, data_dir=volumes) as cluster:
+        options = ("--endpoints", cluster.endpoints, "--timeout", "30")
+        for name in cluster.node_ids:
+            cluster.stop(name)
+        for name in older:
+            shutil.copytree(volumes / name, tmp_path / name)
+        cluster.up()
+        with Client(cluster.endpoints, timeout_s=30) as kv:
+            kv.put_many(ORDERS)
+            kv.scrub()  # so that n3 has applied them
+        for name in ("n3", *older):
+            cluster.stop(name)
+        for name in older:
+            shutil.rmtree(volumes / name)
+            (tmp_path / name).rename(volumes / name)
+        for name in older:
+            cluster.start(name, wait=False)
+        assert command(*options, "put", "late", "write").code == 0
+        cluster.start("n3", wait=False)
+
+        asked = command(*options, "--output", "json", "recover", "--rolled-back", "--yes")
+        assert (asked.code, "nothing was changed" in asked.err) == (2, True), asked.err
+        newer, other = json.loads(asked.out)["choices"]
+        assert (newer["examples"], other["keys"]) == (["late"], len(ORDERS))
+        done = command(*shlex.split(newer["command"])[1:], "--timeout", "30", "--output", "json")
+        assert done.code == 0, done.err
+        saved = json.loads(done.out)["set_aside"][0]
+        (file,) = (volumes / saved["node"]).rglob(saved["file"])
+        assert b"late" in file.read_bytes()
+        with Client(cluster.endpoints, timeout_s=30) as kv:
+            assert dict(kv.scan()) == ORDERS

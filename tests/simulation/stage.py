@@ -15,7 +15,9 @@ from kvstore.client.dispatch.core import ENDPOINTS_MAX
 from kvstore.cluster.ids import PartitionId, group_of
 from kvstore.cluster.levels import BASE_LEVEL
 from kvstore.cluster.partition.ranges import partition_of_hash
+from kvstore.codec.command import OperationKind, kinds_of
 from kvstore.codec.routing import key_hash
+from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
 from kvstore.proof.simulation.cluster import SimulatedCluster
@@ -32,6 +34,17 @@ from tests.simulation.clusters import PARTITIONS, a_cluster
 WITHIN_S = 60.0
 Holds = Callable[[str, Any], bool]
 """Decides whether to hold back a request to the named node."""
+
+
+def has_step(kind: OperationKind) -> Holds:
+    """Holds back the requests with an operation of `kind`."""
+    return lambda _node, request: (
+        isinstance(request, kv_pb2.BatchRequest)
+        and any(
+            section == kv_pb2.SECTION_KIND_WRITE and kind in kinds_of(body)
+            for section, body in zip(request.kinds, request.bodies, strict=True)
+        )
+    )
 
 
 def key_in(partition: int, prefix: str = "key/") -> str:

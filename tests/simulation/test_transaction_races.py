@@ -11,11 +11,11 @@ import pytest
 from kvstore import OutcomeUnknown, Put, TransactionConflict
 from kvstore.client.txn.commit import two_phase
 from kvstore.client.txn.resolve import txn_statuses_of
-from kvstore.codec.command import OperationKind, decode_command
+from kvstore.codec.command import OperationKind
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.server.control import intent_resolver
 from kvstore.server.replica import expiry
-from tests.simulation.stage import Holds, Program, Stage, a_stage, key_in, replica_of
+from tests.simulation.stage import Program, Stage, a_stage, has_step, key_in, replica_of
 
 FIRST, LAST = key_in(0), key_in(3)
 """A transaction over both prepares in the partition of FIRST, and commits in that of LAST."""
@@ -48,16 +48,6 @@ def undecided(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     monkeypatch.setattr(two_phase, "_BATCH_RESOLVES_ABOVE", 0)
     monkeypatch.setattr(two_phase, "_RESOLVE_EVERY_S", 1e6)
     return ids
-
-
-def has_step(kind: OperationKind) -> Holds:
-    return lambda _node, request: (
-        isinstance(request, pb.BatchRequest)
-        and any(
-            section == pb.SECTION_KIND_WRITE and kind in decode_command(body).kinds
-            for section, body in zip(request.kinds, request.bodies, strict=True)
-        )
-    )
 
 
 def write_both(writer: Program, **options: Any) -> Any:

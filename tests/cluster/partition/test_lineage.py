@@ -16,8 +16,9 @@ from kvstore.cluster.lineage import (
     with_recovery,
 )
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.recovery import Survivor, plan_recovery, proves_removal
+from kvstore.cluster.recovery import plan_recovery, proves_removal
 from kvstore.cluster.splits import describe_split
+from kvstore.cluster.survivor_reports import Survivor
 from kvstore.codec.meta import decode_map, encode_map
 from tests.cluster.partition.maps import levelled, map_of
 

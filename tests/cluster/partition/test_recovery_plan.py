@@ -7,14 +7,12 @@ from dataclasses import replace
 from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, PartitionId, ReplicaId, member_of
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.raft.configuration import Configuration
-from kvstore.cluster.recovery import (
-    RecoveryPlan,
+from kvstore.cluster.recovery import RecoveryPlan, has_missed_recovery, plan_recovery
+from kvstore.cluster.survivor_reports import (
     SurvivingReplica,
     Survivor,
     TransactionPart,
     VolumeHistory,
-    has_missed_recovery,
-    plan_recovery,
 )
 from kvstore.cluster.watermarks import Run, Watermark
 from tests.cluster.partition.maps import levelled, map_of

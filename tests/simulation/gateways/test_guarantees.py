@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from kvstore.client.txn.large import pieces
-from kvstore.codec.command import OperationKind, decode_command
+from kvstore.codec.command import OperationKind
 from kvstore.codec.routing import partition_for
 from kvstore.gateways.redis.core.layout import KeyLayout
 from kvstore.gateways.redis.tree.layout import PAGES
-from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.simulation.gateways import faults
 from tests.simulation.gateways.site import LARGE, Gateway, a_stage_for_gateways
+from tests.simulation.stage import has_step
 
 PARTITIONS = 16
 CHANNELS = partition_for(KeyLayout().channel(b""), PARTITIONS)
@@ -28,16 +28,6 @@ def stage():
 
 def names(part):
     return lambda _node, request: part in request.SerializeToString()
-
-
-def has_step(kind):
-    def holds(_node, request):
-        return isinstance(request, kv_pb2.BatchRequest) and any(
-            section == kv_pb2.SECTION_KIND_WRITE and kind in decode_command(body).kinds
-            for section, body in zip(request.kinds, request.bodies, strict=True)
-        )
-
-    return holds
 
 
 def start_until(gateway, holds, *lines):

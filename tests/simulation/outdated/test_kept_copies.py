@@ -7,20 +7,27 @@ from contextlib import contextmanager
 
 import pytest
 
-from kvstore import OutcomeUnknown
+from kvstore import InvalidArgument, OutcomeUnknown
 from kvstore.client.admin.access import UserManager
-from kvstore.client.admin.recovery.steps import SET_ASIDE
+from kvstore.client.admin.recovery.lost_keys import find_lost_writes
+from kvstore.client.admin.recovery.steps import SET_ASIDE, THAW
 from kvstore.client.admin.recovery.survivors import RecoveryCalls
+from kvstore.client.txn.large import pieces
+from kvstore.codec.command import OperationKind
+from kvstore.codec.record import record_value
 from kvstore.datatools.archive.replace import Replacement
 from kvstore.datatools.archive.table import backup_table
+from kvstore.server.control.intent_resolver import IntentResolver
 from kvstore.server.node.datadir.checksummed_file import decode_with_checksum, encode_with_checksum
 from kvstore.server.node.outdated.files import WATERMARKS_NAME
 from kvstore.server.node.recovery.copies import CopyReader
 from tests.simulation.careless.site import a_site
 from tests.simulation.outdated.volumes import (
     SAVED_S,
+    a_recovery,
     files_set_aside,
     get,
+    is_asked,
     is_left_behind,
     keys_set_aside,
     put,
@@ -29,12 +36,13 @@ from tests.simulation.outdated.volumes import (
     snapshot,
     start_with_old_value,
 )
+from tests.simulation.stage import has_step
 
 WATERMARKS = f"/data/log/{WATERMARKS_NAME}"
 
 
 @contextmanager
-def older_volumes_serve(before=None, between=None, partitions=1):
+def older_volumes_serve(before=None, between=None, partitions=1, new="new"):
     """Yields a site on which n2 and n3 serve without the value "new", and n1 is down.
 
     `before` runs before the snapshots of their volumes, and `between` after them.
@@ -48,8 +56,9 @@ def older_volumes_serve(before=None, between=None, partitions=1):
         volumes = [snapshot(each) for each in older]
         if between:
             site.admin.run(between(site.admin.kv))
-        put(site, "new")
+        put(site, new) if new else site.wait(SAVED_S)
         site.stop(newest)
+        site.wait(0.1)  # until its last messages are gone
         for machine, volume in zip(older, volumes, strict=True):
             roll_back(machine, volume)
         site.start(*older)
@@ -59,11 +68,25 @@ def older_volumes_serve(before=None, between=None, partitions=1):
         yield site
 
 
-def recover_with_newest(site):
+def start_newest(site):
     newest = site.machines[0]
     newest.start()
     site.until(lambda: is_left_behind(newest))
-    return recover_from_rollback(site)
+
+
+def recover_with_newest(site, keep="older"):
+    """Recovers with `--keep`, which counts only if both branches were written."""
+    start_newest(site)
+    return recover_from_rollback(site, keep=keep)
+
+
+def lost_writes(site):
+    """Returns what the command says that each choice loses."""
+    program = site.program(timeout_s=30)
+    recovery = a_recovery(program)
+    survey = program.run(recovery.survey())
+    found = program.run(find_lost_writes(recovery.calls, survey, recovery.plan(survey), print))
+    return {keep.value: each for keep, each in found.items()}
 
 
 def remove_notes_of_writes(machine):
@@ -85,6 +108,126 @@ def test_a_copy_that_was_only_read_gives_way_to_the_newest():
     with older_volumes_serve() as site:
         plan = recover_with_newest(site)
         assert (get(site), plan.set_aside) == ("new", ())
+
+
+def test_two_written_branches_are_not_recovered_without_a_choice():
+    with older_volumes_serve() as site:
+        put(site, "after")
+        with pytest.raises(InvalidArgument, match="with --keep"):
+            recover_with_newest(site, keep=None)
+        plan = recover_from_rollback(site, keep="newer")
+        assert get(site) == "new"
+        assert [
+            record_value(record)
+            for reader in files_set_aside(site, plan)
+            for chunk in reader.chunks()
+            for _key, record in chunk
+        ] == [b"after", b"after"]
+
+
+NO_WRITES = {
+    "a scrub": lambda kv: kv.scrub(),
+    "a delete of nothing": lambda kv: kv.delete("absent"),
+    "an expiry": lambda _kv: asyncio.sleep(30),
+}
+
+
+@pytest.mark.parametrize(("restarts", "change"), [*enumerate(NO_WRITES)])
+def test_the_older_branch_is_kept_unasked_if_the_newer_one_has_no_write(restarts, change):
+    def before(kv):
+        return kv.put("session", "", ttl=20 if change == "an expiry" else None)
+
+    with older_volumes_serve(before, NO_WRITES[change], new=None) as site:
+        put(site, "after")
+        for machine in site.machines[1:] * restarts:
+            machine.crash()
+            machine.start()
+            put(site, "after")
+        recover_with_newest(site, keep=None)
+        assert get(site) == "after"
+
+
+def test_the_question_names_the_keys_that_each_branch_has_written_or_deleted():
+    def before(kv):
+        return kv.put_many(dict.fromkeys(["idle", "gone-1", "gone-2", "stale", "both"], ""))
+
+    async def between(kv):
+        await kv.put_many({f"order-{number:02}": "" for number in range(30)} | {"stale": "1"})
+        await kv.put("both", "newer")
+        await kv.delete("gone-1")
+
+    with older_volumes_serve(before, between, partitions=3) as site:
+        site.admin.run(site.admin.kv.put_many({"lease": "", "both": "older"}))
+        site.admin.run(site.admin.kv.delete("gone-2"))
+        start_newest(site)
+        newer, older = lost_writes(site)["newer"], lost_writes(site)["older"]
+        assert sorted(newer.examples) == [b"both", b"gone-2", b"lease"]
+        assert (older.nodes, older.partitions, older.problem) == (["n1"], [0, 1, 2], "")
+        assert (older.keys, len(older.examples)) == (
+            30 + len(["stale", "both", "gone-1", "key"]),
+            10,
+        )
+
+
+def test_the_question_comes_in_time_however_large_the_copies_are(slow_copies):
+    with older_volumes_serve() as site:
+        put(site, "after")
+        start_newest(site)
+        assert all("too large" in each.problem for each in lost_writes(site).values())
+
+
+@pytest.mark.parametrize("is_large", [False, True], ids=["small", "in pieces"])
+def test_the_saved_copies_have_a_commit_whose_parts_were_not_applied_yet(is_large, monkeypatch):
+    monkeypatch.setattr(pieces, "PIECE_KEYS", 1 if is_large else pieces.PIECE_KEYS)
+    with older_volumes_serve(partitions=3) as site:
+        writer = site.program(timeout_s=30)
+        writer.start_until(write_in_a_transaction(writer.kv), has_step(OperationKind.RESOLVE))
+        writer.end_process()
+        site.wait(0.1)
+        for machine in site.machines[1:]:
+            machine.kill()
+        monkeypatch.setattr(IntentResolver, "tick", lambda _resolver: None)
+        site.start()
+        plan = recover_from_rollback(site, keep="newer")
+        assert keys_set_aside(site, plan).keys() == {"key", *(f"after-{n}" for n in range(8))}
+
+
+@pytest.mark.parametrize("thawed", ["1", "2", "3", "12", "23"])
+@pytest.mark.parametrize("keep", ["newer", "older"])
+def test_a_repeated_recovery_stays_with_the_branch_that_it_has_begun(keep, thawed, monkeypatch):
+    call, other = RecoveryCalls.call, {"newer": "older", "older": "newer"}[keep]
+
+    async def reach_only_some(calls, address, method, request, timeout_s=None):
+        is_lost = method is THAW and address[1] not in thawed
+        return None if is_lost else await call(calls, address, method, request, timeout_s)
+
+    with older_volumes_serve(partitions=2) as site:
+        put(site, "after")
+        with monkeypatch.context() as patch:
+            patch.setattr("kvstore.client.admin.recovery.steps.STEP_S_MAX", 5.0)
+            patch.setattr(RecoveryCalls, "call", reach_only_some)
+            with pytest.raises(OutcomeUnknown):
+                recover_with_newest(site, keep)
+        assert not is_asked(site)
+        recover_from_rollback(site, keep=other)
+        assert get(site) == ("new" if keep == "newer" else "after")
+
+
+@pytest.mark.parametrize("keep", ["newer", "older"])
+def test_users_that_both_branches_have_changed_need_a_choice(keep):
+    async def between(kv):
+        await UserManager(kv).add("ada")
+        await UserManager(kv).add("bob")
+
+    with older_volumes_serve(between=between, new=None) as site:
+        site.admin.run(UserManager(site.admin.kv).add("cem"))
+        start_newest(site)
+        assert [each.has_users for each in lost_writes(site).values()] == [True, True]
+        plan = recover_from_rollback(site, keep=keep)
+        program = site.program(timeout_s=30)
+        kept = set(program.run(UserManager(program.kv).export()).users)
+        saved = {name for each in files_set_aside(site, plan) for name in each.users.users}
+        assert (kept, saved)[:: 1 if keep == "newer" else -1] == ({"ada", "bob"}, {"cem"})
 
 
 def test_a_transaction_keeps_the_older_copies_of_all_its_partitions():
@@ -109,7 +252,7 @@ def test_a_write_counts_although_a_power_cut_came_before_it_was_noted(restarts):
             site.start(*older)
             site.wait(SAVED_S)
         site.start()
-        recover_from_rollback(site)
+        recover_from_rollback(site, keep="older")
         assert get(site) == "after"
 
 
@@ -149,7 +292,7 @@ def test_no_copy_is_replaced_until_it_is_saved(monkeypatch):
         with pytest.raises(OutcomeUnknown, match=r"n1 \(.*no space\) did not set copies aside"):
             recover_with_newest(site)
         monkeypatch.undo()
-        plan = recover_from_rollback(site)
+        plan = recover_from_rollback(site, keep="older")
         site.machines[0].crash()
         assert get(site) == "after"
         assert keys_set_aside(site, plan).keys() == {"key"}

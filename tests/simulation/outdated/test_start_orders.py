@@ -1,14 +1,15 @@
 """Some volumes are older than the others, and the nodes start in any order after an hour.
 
-Programs write meanwhile, to some partitions. `kvstore recover --rolled-back` then keeps what all
-volumes had, and every write since. It keeps the newer volumes' writes too, or else sets them aside.
+The older volumes were copied while transactions ran. Clients write after that copy, after the
+rollback, or both. `kvstore recover --rolled-back` asks which branch to keep only if both were
+written, and every acknowledged write is then in the cluster or in a file that the plan names.
 """
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from itertools import combinations, permutations
+from itertools import combinations, count, permutations
 from random import Random
 
 import pytest
@@ -16,8 +17,10 @@ import pytest
 from kvstore import KVStoreError
 from kvstore.codec.routing import partition_for
 from tests.simulation.careless.site import a_site
+from tests.simulation.gateways.site import Gateway
 from tests.simulation.outdated.volumes import (
     SAVED_S,
+    is_asked,
     keys_set_aside,
     recover_from_rollback,
     roll_back,
@@ -25,6 +28,10 @@ from tests.simulation.outdated.volumes import (
 )
 
 PARTITIONS = 8
+ACCOUNTS = [f"account-{number}" for number in range(16)]
+WRITERS = ["before", "after", "both, keep newer", "both, keep older", "gateway"]
+"""Who writes: clients before the rollback, after it or both, or else clients before it and a
+gateway with an idle subscriber after it."""
 
 
 def keys_named(prefix):
@@ -39,28 +46,61 @@ def every_case(nodes):
     names = "123456789"[:nodes]
     return [
         f"{''.join(older)}-{''.join(order)}"
-        for count in range(1, nodes)
-        for older in combinations(names, count)
+        for size in range(1, nodes)
+        for older in combinations(names, size)
         for order in permutations(names)
     ]
 
 
-def sampled_cases(nodes, count):
+def sampled_cases(nodes, cases):
     """In every other case the older volumes start first, so that they can go on by themselves."""
     random, names = Random(nodes), "123456789"[:nodes]
-    for number in range(count):
+    for number in range(cases):
         order = random.sample(names, nodes)
         size = random.randrange(1, nodes)
-        older = random.sample(names, size) if number % 2 else order[: max(size, 3)]
+        older = random.sample(names, size) if number % 2 else order[: max(size, nodes // 2 + 1)]
         yield f"{''.join(older)}-{''.join(order)}"
 
 
+def can_go_on(case):
+    older, order = case.split("-")
+    return set(order[: len(order) // 2 + 1]) <= set(older)
+
+
 CASES = [*every_case(3), *sampled_cases(5, 16), *sampled_cases(6, 16), *sampled_cases(9, 8)]
+SCENES = [
+    (case, ("two ages", "three ages")[(number + turn) % 2], writers)
+    for number, case in enumerate(CASES)
+    for turn, writers in enumerate(WRITERS)
+    if can_go_on(case) or turn in (number % 5, (number + 1) % 5)
+]
 
 
-def write(site, keys, **options):
-    site.admin.run(site.admin.kv.put_many(dict.fromkeys(keys, ""), **options))
-    site.wait(SAVED_S)
+def sell(site, name, random):
+    """Runs transfers, each with an order, until their program is killed in mid-flight.
+
+    Returns the acknowledged orders. Some of their transactions are not resolved yet.
+    """
+    program, orders, numbers = site.program(timeout_s=30), set(), count()
+
+    async def keep_selling():
+        for number in numbers:
+            order, (payer, payee) = f"{name}-{number}", random.sample(ACCOUNTS, 2)
+
+            async def transfer(txn, order=order, payer=payer, payee=payee):
+                txn.increment(payer, -7)
+                txn.increment(payee, 7)
+                txn.put(order, "")
+
+            await program.kv.run(transfer)
+            orders.add(order)
+
+    for _ in range(4):
+        program.start(keep_selling())
+    site.until(lambda: len(orders) >= 24)
+    program.end_process()
+    site.wait(0.1)  # all replicas have the entries, and no node has resolved anything
+    return orders
 
 
 def restart(site):
@@ -70,16 +110,16 @@ def restart(site):
     site.heal()
 
 
-def write_where_possible(site, step):
-    """Puts keys into the even partitions, and returns those that were acknowledged.
+def write_where_possible(site, step, *, changes):
+    """Puts keys into the even partitions if `changes`, and returns those that were acknowledged.
 
-    The odd partitions get only writes that change nothing.
+    The other partitions get only writes that change nothing.
     """
     program, acknowledged = site.program(timeout_s=1), set()
 
     async def attempt(key):
         with suppress(KVStoreError):
-            if partition_of(key) % 2:
+            if partition_of(key) % 2 or not changes:
                 await program.kv.delete(key)
             else:
                 await program.kv.put(key, "")
@@ -89,74 +129,86 @@ def write_where_possible(site, step):
         await asyncio.gather(*map(attempt, sorted(keys_named(f"after-{step}"))))
 
     program.run(attempt_all())
+    program.end_process()
     return acknowledged
 
 
-def stored_keys(site):
+def stored_values(site):
     program = site.program(timeout_s=30)
 
     async def scan():
-        return {key.decode() async for key in program.kv.scan_keys()}
+        return {key.decode("latin-1"): value async for key, value in program.kv.scan()}
 
     return program.run(scan())
 
 
-def prepare_volumes(site, older, *, has_three_ages):
-    """Leaves all nodes stopped, and those in `older` without the keys `recent`."""
+def prepare_volumes(site, older, ages, writers, random):
+    """Leaves all nodes stopped. Returns the orders that all volumes have, and the later ones that
+    a newer volume has."""
     site.start()
     site.admin = site.program(timeout_s=30)
     site.heal()
-    write(site, sorted(keys_named("ancient")))
-    # Their expiry raises the revisions of a copy that goes on above those of the newer copy.
-    write(site, [f"session-{number}" for number in range(120)], ttl=600)
-    for machine in site.machines:
-        site.stop(machine)
+    if writers == "gateway":
+        assert Gateway(site).ask("SUBSCRIBE news")[0] == "subscribe"
+    # Expiries raise the revisions of both branches, although no client writes.
+    for ttl in (2, 600):
+        site.admin.run(site.admin.kv.put_many(dict.fromkeys(keys_named(f"s{ttl}"), ""), ttl=ttl))
+    common, recent = sell(site, "ancient", random), set()
     volumes = {machine: snapshot(machine) for machine in older}
+    site.wait(SAVED_S)
     restart(site)
-    if has_three_ages:
-        write(site, sorted(keys_named("middle")))
+    if ages == "three ages":
+        if writers != "after":
+            recent = sell(site, "middle", random)
         volumes[older[-1]] = snapshot(older[-1])
     restart(site)  # so that the newer copies have the higher terms
-    write(site, sorted(keys_named("recent")))
+    site.wait(SAVED_S)
+    if writers != "after":
+        recent |= sell(site, "recent", random)
     cluster_map = site.machines[0].host.meta.map
+    newer = {each.replica_id for each in site.machines if each not in older}
     for machine in site.machines:
         machine.kill()
     for machine, volume in volumes.items():
         roll_back(machine, volume)
-    return cluster_map
+    return common, {key for key in recent if newer & {*cluster_map.replicas_of(partition_of(key))}}
 
 
-@pytest.mark.parametrize("ages", ["two ages", "three ages"])
-@pytest.mark.parametrize("case", CASES)
-def test_a_rollback_is_recovered_in_any_start_order(case, ages):
+@pytest.mark.parametrize(("case", "ages", "writers"), SCENES)
+def test_a_rollback_is_recovered_in_any_start_order(case, ages, writers):
     """`case` has the numbers of the nodes with older volumes, and then the start order."""
     older, order = case.split("-")
     with a_site(nodes=len(order), partitions=PARTITIONS, replicas=3) as site:
         machines = {each.name[1]: each for each in site.machines}
-        cluster_map = prepare_volumes(
-            site, [machines[each] for each in older], has_three_ages=ages == "three ages"
-        )
-        newer = {each.replica_id for number, each in machines.items() if number not in older}
-        site.wait(3600.0)
+        older_ones = [machines[each] for each in older]
+        common, recent = prepare_volumes(site, older_ones, ages, writers, Random(case))
+        site.wait(60.0 if writers == "gateway" else 3600.0)
 
-        acknowledged = set()
+        later = set()
         for step, number in enumerate(order):
             machines[number].start()
-            site.wait(3.0)
-            acknowledged |= write_where_possible(site, step)
-        exited = [each.name for each in site.machines if each.process.advice]
-        plan = recover_from_rollback(site, lost=exited)
+            site.wait(12.0 if writers == "gateway" else 3.0)
+            changes = writers not in ("before", "gateway")
+            later |= write_where_possible(site, step, changes=changes)
+        assert not [each.name for each in site.machines if each.process.advice]
+        was_asked = is_asked(site)
+        keep = "older" if writers == "both, keep older" else "newer"
+        plan = recover_from_rollback(site, keep=keep if was_asked else None)
 
-        stored = stored_keys(site)
-        assert keys_named("ancient") <= stored
-        assert acknowledged <= stored
-        written = {partition_of(key) for key in stored if key.startswith("after")}
-        missing = {
-            key
-            for key in keys_named("recent") - stored
-            if newer.intersection(cluster_map.replicas_of(partition_of(key)))
-        }
-        assert set(map(partition_of, missing)) <= written
-        assert not exited
-        assert missing <= keys_set_aside(site, plan).keys()
-        assert {partition for each in plan.set_aside for partition in each.partitions} <= written
+        stored, saved = stored_values(site), keys_set_aside(site, plan).keys()
+        assert not (was_asked and writers in ("before", "after"))
+        assert common | (later if keep == "older" or not was_asked else set()) <= stored.keys()
+        assert recent | later <= stored.keys() | saved
+        if keep == "newer" or not was_asked:
+            assert_is_whole_or_named(recent, stored, plan)
+        if len(order) == 3:
+            assert sum(int(stored.get(each, 0)) for each in ACCOUNTS) == 0
+            assert not plan.broken or not plan.older_partitions
+        elif sum(int(stored.get(each, 0)) for each in ACCOUNTS):
+            assert plan.older_partitions or plan.broken
+
+
+def assert_is_whole_or_named(orders, stored, plan):
+    """An order may be missing only if its transaction's outcome was lost with another partition."""
+    named = {each.partition for each in plan.broken}
+    assert {partition_of(each) for each in orders - stored.keys()} <= named

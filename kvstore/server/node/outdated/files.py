@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 
 from kvstore.cluster.ids import GroupId, ReplicaId
-from kvstore.cluster.watermarks import Run, Watermark
+from kvstore.cluster.watermarks import LogStart, Run, Watermark
 from kvstore.server.node.datadir.checksummed_file import (
     DamagedFile,
     decode_with_checksum,
@@ -27,7 +27,7 @@ from kvstore.system.environment import FileSystem
 WATERMARKS_NAME: Final = "watermarks"
 OUTDATED_NAME: Final = "outdated"
 _LEFT_BEHIND_NAME: Final = "left-behind"
-_WATERMARKS_BYTES_MAX: Final = 1 << 20
+_WATERMARKS_BYTES_MAX: Final = 4 << 20
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -53,6 +53,7 @@ class SavedWatermarks:
     peers: Mapping[ReplicaId, Watermark] = field(default_factory=dict)
     logs: Mapping[GroupId, LogRuns] | None = None
     """None if an older release has written the file."""
+    starts: Mapping[GroupId, tuple[LogStart, ...]] = field(default_factory=dict)
     updates_clocks: bool = True
     """Whether the release that saved these keeps the file `clocks` up to date."""
 
@@ -73,6 +74,10 @@ def read_watermarks(files: FileSystem, log_folder: str) -> SavedWatermarks:
         fields["served_run"],
         {ReplicaId(int(peer)): Watermark(*each) for peer, each in fields["peers"].items()},
         logs and {GroupId(int(group)): LogRuns(*each) for group, each in logs.items()},
+        {
+            GroupId(int(group)): tuple(LogStart(*start) for start in each)
+            for group, each in fields.get("starts", {}).items()
+        },
         updates_clocks=fields.get("updates_clocks", False),
     )
 
@@ -84,6 +89,10 @@ def write_watermarks(files: FileSystem, log_folder: str, saved: SavedWatermarks)
         "served_run": saved.served_run,
         "peers": {str(peer): (each.run, each.batch) for peer, each in saved.peers.items()},
         "logs": {str(group): astuple(each) for group, each in (saved.logs or {}).items()},
+        "starts": {
+            str(group): [(at.run, at.term, at.index, at.revision) for at in each]
+            for group, each in saved.starts.items()
+        },
         "updates_clocks": saved.updates_clocks,
     }
     write_file(files, log_folder, WATERMARKS_NAME, encode_with_checksum(fields))

@@ -15,15 +15,25 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from kvstore.cluster.ids import GroupId
-from kvstore.cluster.raft.messages import Entry
-from kvstore.codec.command import CLIENT_KINDS, STEP_KINDS, kinds_of
+from kvstore.cluster.ids import META_GROUP, GroupId, Index
+from kvstore.cluster.raft.messages import Entry, EntryKind
+from kvstore.cluster.survivor_reports import LastWrite
+from kvstore.codec.command import CLIENT_KINDS, OperationKind, kinds_of
+from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.results import CommandOutcome, Results, decode_results
+from kvstore.codec.steps import StepStatus, decode_step_result
 from kvstore.server.node.outdated.files import LogRuns, SavedWatermarks
+from kvstore.server.node.outdated.starts import LogStarts
+from kvstore.server.replica.log.log_store import LogStore
 from kvstore.server.replica.startup import ReplayedLogs
 from kvstore.server.storage.apply.applier import BatchWork
+from kvstore.server.storage.state.partition_state import PartitionState
 
 ApplyBatch = Callable[[BatchWork], list[list[bytes]]]
+
+_WRITING_STEPS: Final = bytes((OperationKind.PREPARE, OperationKind.COMMIT))
+_SEARCHED_MAX: Final = 256
+"""How many entries at the end of a log are searched for a client's write."""
 
 
 class WrittenRuns:
@@ -33,8 +43,9 @@ class WrittenRuns:
         """`run` is the current run. A frozen node has none."""
         self._run = run
         self.by_group: Final[dict[GroupId, LogRuns]] = {}
+        self.starts: Final = LogStarts(saved.starts)
         self.changes = 0
-        """Counts the changes of `by_group`."""
+        """Counts the changes of `by_group` and `starts`."""
         previous_run = saved.runs[-1].id if saved.runs else 0
         # A release that did not note the writes may have taken some whenever it has served.
         unknown = LogRuns(written_run=saved.served_run if saved.logs is None else 0)
@@ -44,13 +55,18 @@ class WrittenRuns:
             if term != runs.term:
                 runs = replace(runs, term=term, term_run=previous_run)
             self.by_group[group] = runs
+            if run and group != META_GROUP:
+                self.starts.begin(group, run, term)
 
     def watching(self, apply_batch: ApplyBatch) -> ApplyBatch:
         """Returns `apply_batch`, wrapped to note the writes."""
         return partial(self._apply, apply_batch)
 
     def _apply(self, apply_batch: ApplyBatch, work: BatchWork) -> list[list[bytes]]:
+        before = self.starts.positions_before(work) if self.starts.unfinished else None
         applied = apply_batch(work)
+        if before and self.starts.finish(before, work, applied):
+            self.changes += 1
         for (state, entries), results in zip(work, applied, strict=False):
             runs = self.by_group.get(state.group) or LogRuns()
             if self._run and runs.written_run == self._run:
@@ -68,7 +84,38 @@ def _changes(entry: Entry, result: bytes) -> bool:
     if not result or result[1] == CommandOutcome.READ_ONLY:
         return False
     results = decode_results(result)
-    return isinstance(results, Results) and any(
-        revision and kind in CLIENT_KINDS + STEP_KINDS
-        for kind, revision in zip(kinds_of(entry.data), results.revisions, strict=False)
-    )
+    if not isinstance(results, Results):
+        return False
+    extras = results.extras or [None] * len(results.revisions)
+    return any(map(_is_write, kinds_of(entry.data), results.revisions, extras))
+
+
+def _is_write(kind: int, revision: int, extra: bytes | None) -> bool:
+    """Returns whether an operation with this result is a client's write.
+
+    A transaction counts when it is prepared or committed. Its resolves do not, because nodes
+    resolve the transactions from before a rollback by themselves.
+    """
+    if kind in _WRITING_STEPS and extra is not None:
+        step = decode_step_result(extra)
+        return step.status is StepStatus.DONE and step.writes > 0
+    return revision > 0 and kind in CLIENT_KINDS
+
+
+def last_write(log: LogStore, state: PartitionState) -> LastWrite:
+    """Returns the last entry of `log` that may be a client's write.
+
+    An entry that is compacted, or far from the log's end, counts as one.
+    """
+    index = log.last_index()
+    lowest = max(log.first_index(), index - _SEARCHED_MAX)
+    while index >= lowest and not _may_write(log.entries(index, Index(index + 1), 0)[0]):
+        index = Index(index - 1)
+    is_applied = index <= state.applied_index and not state.intents.transactions_on_keys()
+    return LastWrite(log.term(index), index, is_applied)
+
+
+def _may_write(entry: Entry) -> bool:
+    if not entry.data or entry.kind is not EntryKind.NORMAL or is_mark(entry):
+        return False
+    return any(kind in CLIENT_KINDS + _WRITING_STEPS for kind in kinds_of(entry.data))

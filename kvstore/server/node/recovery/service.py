@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import posixpath
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -12,7 +12,8 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId
 from kvstore.cluster.levels import BASE_LEVEL
-from kvstore.cluster.recovery import SurvivingReplica, TransactionPart, set_aside_path
+from kvstore.cluster.recovery import set_aside_path
+from kvstore.cluster.survivor_reports import SurvivingReplica, TransactionPart
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.codec.meta import encode_map
 from kvstore.codec.routing import partition_for
@@ -30,7 +31,8 @@ from kvstore.server.node.clocks_file import load_clocks
 from kvstore.server.node.datadir.data_directory import DataDirectory
 from kvstore.server.node.datadir.recovery_mark import RecoveryMark, write_recovery_mark
 from kvstore.server.node.dependencies import NodeDependencies
-from kvstore.server.node.outdated.files import LogRuns, is_left_behind, read_watermarks
+from kvstore.server.node.outdated.files import SavedWatermarks, is_left_behind, read_watermarks
+from kvstore.server.node.outdated.written import last_write
 from kvstore.server.node.recovery.copies import CopyReader
 from kvstore.server.node.recovery.logged_meta import LoggedMetaState
 from kvstore.server.node.recovery.rewrite import RECOVERY_NUMBER_MAX, RecoveryRewrite
@@ -103,22 +105,23 @@ class RecoveryService:
             for path, handler in methods.items()
         }
 
-    def frozen_copies(self) -> CopyReader:
-        """Returns a new reader of a frozen node's copies. Raises OSError."""
+    def frozen_copies(self, commits: Iterable[pb.TransactionPart] = ()) -> CopyReader:
+        """Returns a new reader of a frozen node's copies, in which the parts of transactions that
+        `commits` names are applied. Raises OSError."""
         dependencies = self.dependencies
         clocks = load_clocks(dependencies.files, self.directory.log_folder)
 
         def estimate_ms(group: GroupId) -> int:
             return dependencies.clock.wall_ms() - clocks[group].offset_ms if group in clocks else 0
 
-        return CopyReader(self.replicas, dependencies.random, estimate_ms)
+        committed = {(part.name, part.partition_id): part.index for part in commits}
+        return CopyReader(self.replicas, dependencies.random, estimate_ms, committed)
 
     async def survey(self, _request: pb.SurveyRequest, context: Context) -> pb.SurveyResponse:
         """Returns the node's identity, cluster map and users, and the end of each of its logs."""
         directory, cluster_map = self.directory, self.meta.map
         token = hash_token(parse_bearer_token(context.headers.get(TOKEN_HEADER, "")))
         saved = read_watermarks(self.dependencies.files, directory.log_folder)
-        logs = saved.logs or {}
         return pb.SurveyResponse(
             node_id=directory.node_id,
             cluster_id=directory.cluster_id,
@@ -148,7 +151,7 @@ class RecoveryService:
             },
             left_behind=is_left_behind(self.dependencies.files, directory.log_folder),
             copies=[
-                copy_to_wire(group, self._describe(each, logs.get(group)), self.age_s(group))
+                copy_to_wire(group, self._describe(each, saved), self.age_s(group))
                 for group, each in self.replicas.items()
             ],
         )
@@ -186,7 +189,7 @@ class RecoveryService:
         files, partitions = dependencies.files, request.partition_ids
         try:
             async with self._saving:
-                with closing(self.frozen_copies()) as copies:
+                with closing(self.frozen_copies(request.commits)) as copies:
                     read = partial(copies.read_copy, _context=context)
                     await set_aside(files, path, meta, partitions, read, now_ms)
         except OSError as problem:
@@ -214,7 +217,7 @@ class RecoveryService:
             raise Unavailable(f"the data directory cannot be written: {problem}") from problem
         self.on_mark(mark)
 
-    def _describe(self, replica: Replica, runs: LogRuns | None) -> SurvivingReplica:
+    def _describe(self, replica: Replica, saved: SavedWatermarks) -> SurvivingReplica:
         """Returns the log position and membership of `replica`, and, on a frozen node, its prepared
         and committed transactions.
         """
@@ -222,7 +225,13 @@ class RecoveryService:
         state = replica.state
         revision = 0 if state is None else state.revision
         copy = SurvivingReplica(replica.me, term, index, replica.core.configuration, revision)
-        copy = replace(copy, written_run=runs.written_run if runs else 0)
+        runs = (saved.logs or {}).get(replica.group)
+        copy = replace(
+            copy,
+            written_run=runs.written_run if runs else 0,
+            starts=saved.starts.get(replica.group, ()),
+            last_write=None if state is None else last_write(replica.log, state),
+        )
         if state is None or self.mark is None:
             return copy
         return replace(copy, intents=(*self._intents(state),), commits=(*self._commits(state),))
