@@ -77,6 +77,8 @@ class StartFacts:
     join: bool
     rejoin: bool
     auto_join: bool
+    join_again: bool = False
+    """Whether the node only runs while it is meant to be a member, as a pod does."""
     answer: Answer = Answer.NONE
     holder: Holder | None = None
     is_reached: bool = True
@@ -136,6 +138,12 @@ def _decide_by_answer(facts: StartFacts) -> Decision:
 
 def _decide_with_data(facts: StartFacts) -> Decision:
     if facts.auto_join and facts.answer is Answer.REMOVED:
+        if facts.rejoin and not facts.join_again:
+            return Decision(
+                Step.EXIT,
+                f"node {facts.name} was removed from its cluster. If this machine is retired,"
+                " disable its service. To add the node again, empty its data directory",
+            )
         return Decision(Step.JOIN)
     if facts.auto_join and facts.answer is Answer.REPLACED and facts.holder is not None:
         if facts.holder.address != facts.address:

@@ -24,6 +24,7 @@ def facts(disk, flags, answer=NONE, holder=None):
         join="join" in words,
         rejoin="rejoin" in words,
         auto_join="auto" in words,
+        join_again="again" in words,
         answer=answer,
         holder=holder,
         is_reached="unreached" not in words,
@@ -40,7 +41,9 @@ CASES = [
     (HAS_DATA, "auto", LISTED, Holder(HERE), START, ""),
     (HAS_DATA, "auto", UNLISTED, None, START, ""),
     (HAS_DATA, "auto", REMOVED, None, JOIN, ""),
-    (HAS_DATA, "auto rejoin", REMOVED, None, JOIN, ""),
+    (HAS_DATA, "auto rejoin", REMOVED, None, EXIT, "empty its data directory"),
+    (HAS_DATA, "auto rejoin again", REMOVED, None, JOIN, ""),
+    (HAS_DATA, "auto rejoin", REPLACED, Holder(HERE), REJOIN, ""),
     (HAS_DATA, "auto", REPLACED, Holder(HERE), REJOIN, ""),
     (HAS_DATA, "auto", REPLACED, Holder(THERE), EXIT, "at here:1, must not displace it"),
     (DAMAGED, "initial", NONE, None, REJOIN, ""),
@@ -83,7 +86,8 @@ def test_a_starting_node_takes_the_step_of_its_case(disk, flags, answer, holder,
 
 
 def every_case(disk):
-    flags = product(*(("", word) for word in ("initial", "join", "rejoin", "auto", "unreached")))
+    names = "initial", "join", "rejoin", "auto", "again", "unreached"
+    flags = product(*(("", name) for name in names))
     holders = (None, Holder(HERE), Holder(HERE, True, 99), Holder(THERE), Holder(THERE, True, 99))
     for words, answer, holder in product(flags, Answer, holders):
         yield facts(disk, " ".join(words), answer, holder)
@@ -107,3 +111,11 @@ def test_an_empty_node_never_replaces_one_that_runs():
     for case in every_case(EMPTY):
         if case.answer is LISTED and case.holder and case.holder.is_running:
             assert decide_start(case).step is not REJOIN, case
+
+
+@pytest.mark.parametrize("disk", [HAS_DATA, DAMAGED])
+def test_a_removed_node_joins_again_only_without_rejoin_or_if_scaling_has_started_it(disk):
+    for case in every_case(disk):
+        if case.answer is REMOVED and case.auto_join:
+            expected = EXIT if case.rejoin and not case.join_again else JOIN
+            assert decide_start(case).step is expected, case

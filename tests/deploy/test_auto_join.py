@@ -129,6 +129,10 @@ def test_one_command_bootstraps_joins_and_rejoins_after_a_removal(
     nodes.stop("n4")
     assert command(*options, "node", "remove", "n4").code == 0
     nodes.until(lambda: "n4" not in replica_ids(nodes))
+    nodes.start("n4", KVSTORE_REJOIN="true")  # as a retired machine with our systemd unit does
+    nodes.until(lambda: "node n4 was removed from its cluster" in nodes.log("n4"))
+    nodes.stop("n4")
+    assert "n4" not in replica_ids(nodes)
     nodes.start("n4")
     nodes.until_caught_up("n4")
     nodes.until(lambda: replica_ids(nodes).get("n4") == 5)

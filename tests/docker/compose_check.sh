@@ -392,6 +392,6 @@ expect "" "$(docker ps --all --quiet "${of_project[@]}"; docker volume ls --quie
 say "the compose cluster holds"
 
 say "running chaos beside a user's project, and a node on a hidden volume"
-sample='hidden_volume or compose2 and (without_a_build or another_service or only_the_image)'
+sample='hidden_volume or compose2 and (scaling_up or without_a_build or another_service or only_the_image)'
 sample+=' or down-compose2 and (passes or fails or building-ctrl_c] or paused-killed)'
 (cd "$checkout" && "${kvstore%/*}/python" -m pytest tests/docker -m chaos -k "$sample")

@@ -22,6 +22,8 @@ from tests.kubernetes.writer import Plan
 
 TIMEOUT_S = 300
 WAIT = f"--timeout={TIMEOUT_S}s"
+NO_LOGINS = {"auth": "off"}
+"""The settings with which a new release needs no logins."""
 _USAGE = (
     "make test-kubernetes CONTEXT=NAME IMAGE=REPOSITORY:TAG NEXT_IMAGE=REPOSITORY:TAG"
     " RELEASED_IMAGE=REPOSITORY:TAG"

@@ -1,4 +1,4 @@
-"""A release with default values is restarted, upgraded, damaged and scaled while a client writes.
+"""A release without logins is restarted, upgraded, damaged and scaled while a client writes.
 
 The tests share one release, and each leaves it healthy. The last two leave it with five nodes.
 """
@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from tests.kubernetes.namespace import (
+    NO_LOGINS,
     Namespace,
     image_values,
     required,
@@ -48,7 +49,7 @@ def installation() -> Iterator[tuple[Namespace, float]]:
     with temporary_namespace() as namespace:
         namespace.start_writes(Plan(awaits_installation=True))
         started_s = time.monotonic()
-        namespace.helm("install")
+        namespace.helm("install", settings=NO_LOGINS)
         until(namespace.writes, "the first write is acknowledged")
         yield namespace, time.monotonic() - started_s
 

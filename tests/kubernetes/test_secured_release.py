@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.security import certificates
-from tests.kubernetes.namespace import WAIT, Namespace, temporary_namespace, until
+from tests.kubernetes.namespace import NO_LOGINS, WAIT, Namespace, temporary_namespace, until
 from tests.kubernetes.writer import Plan
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
@@ -150,7 +150,9 @@ def test_a_standby_follows_until_it_is_promoted(release: Namespace, certs: Path)
         ca = (certs / "ca.pem").read_text()
         standby.apply("Secret", "source", stringData={"ca.crt": ca, "token": token})
         mirror = {"enabled": True, "source": source}
-        standby.helm("install", replicaCount=1, founders=1, partitions=2, mirror=mirror)
+        standby.helm(
+            "install", replicaCount=1, founders=1, partitions=2, mirror=mirror, settings=NO_LOGINS
+        )
         for value in ("copied", "followed"):
             release.kvstore("put", "test/mirrored", value, pod="writer")
             until(

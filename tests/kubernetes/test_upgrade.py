@@ -12,7 +12,14 @@ import pytest
 
 from kvstore.cluster.levels import BASE_LEVEL, LEVEL
 from tests.deploy.chart.rendering import CHART, ROOT
-from tests.kubernetes.namespace import WAIT, image_values, required, temporary_namespace, until
+from tests.kubernetes.namespace import (
+    NO_LOGINS,
+    WAIT,
+    image_values,
+    required,
+    temporary_namespace,
+    until,
+)
 from tests.kubernetes.writer import Plan
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
@@ -78,12 +85,53 @@ def test_an_upgrade_and_a_rollback_under_a_memory_quota_lose_no_write(released_c
         release.check_writes()
 
 
+def test_a_new_release_needs_a_choice_about_logins() -> None:
+    with temporary_namespace() as release:
+        with pytest.raises(RuntimeError, match=r"--set settings\.auth=off"):
+            release.helm("install")
+        assert not release.pods()
+        release.helm("install", replicaCount=1, founders=1, partitions=1, settings=NO_LOGINS)
+        release.wait_for_rollout()
+        release.kvstore("put", "city", "Bremen")
+
+
+def test_a_release_with_rejoin_upgrades_with_reused_values_and_scales_down_and_up(
+    released_chart: Path,
+) -> None:
+    with temporary_namespace("RELEASED_IMAGE") as release:
+
+        def upgrade(values: str) -> None:
+            chart = "deploy/helm/kvstore"
+            release.shell(f"helm upgrade kvstore {chart} --reuse-values --set {values} {WAIT}")
+            release.wait_for_rollout()
+
+        release.helm("install", released_chart, partitions=2, founders=1, replicaCount=2)
+        release.wait_for_rollout()
+        release.kvstore("put", "city", "Bremen")
+        release.helm("upgrade", released_chart, settings={"rejoin": True})
+        release.wait_for_rollout()
+        upgrade(
+            "image.repository={repository},image.tag={tag}".format_map(
+                image_values(required("IMAGE"))["image"]
+            )
+        )
+
+        upgrade("replicaCount=1")
+        assert "kvstore-1 " not in release.kvstore("nodes")
+        until(lambda: release.pods().keys() == {"kvstore-0"}, "the second pod is gone")
+        upgrade("replicaCount=2")
+        assert "this node was removed" in release.kubectl("logs", "kvstore-1")
+        assert "kvstore-1 " in release.kvstore("nodes")
+        assert release.kvstore("get", "city", pod="kvstore-1").strip() == "Bremen"
+
+
 def test_repeating_a_scale_down_that_has_timed_out_removes_the_node() -> None:
     with temporary_namespace() as release:
-        release.helm("install", partitions=2, replicaCount=4)
+        release.helm("install", partitions=2, replicaCount=4, settings=NO_LOGINS)
         until(lambda: "kvstore-3 " in release.kvstore("nodes"), "kvstore-3 has joined")
         # This gateway cannot start without its Secret, so Helm gives up after the drain.
-        values = {"partitions": 2, "redis": {"enabled": True, "tlsSecretName": "missing"}}
+        redis = {"enabled": True, "tlsSecretName": "missing"}
+        values = {"partitions": 2, "settings": NO_LOGINS, "redis": redis}
         (release.folder / "my.yaml").write_text(
             json.dumps(values | image_values(required("IMAGE")))
         )

@@ -68,7 +68,9 @@ def exit_error(problem: BaseException, settings: NodeSettings) -> KVStoreError |
         case CannotStartYet() | ResourceExhausted() | Unavailable():
             return Unavailable(str(problem))
         case ReplicaReplaced() if settings.auto_join:
-            return Unavailable(f"{problem}. With --auto-join, the next start does that")
+            stays_out = settings.rejoin and not settings.join_again
+            unless = ", unless the node was removed" if stays_out else ""
+            return Unavailable(f"{problem}. With --auto-join, the next start does that{unless}")
         case ConfigurationError() | IncarnationEnded():
             return ConfigurationError(str(problem))
     return None

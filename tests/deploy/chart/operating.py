@@ -27,7 +27,9 @@ class Operator:
         self._is_writing = False
 
     def install(self, changes: Mapping[str, object] = {}) -> str:
-        return self._helm("install", changes)
+        """Installs the release, without logins unless `changes` enable them."""
+        choice = {} if changes.get("auth.enabled") else {"settings.auth": "off"}
+        return self._helm("install", choice | dict(changes))
 
     def upgrade(self, changes: Mapping[str, object] = {}) -> str:
         """Sets values by their dotted paths, runs `helm upgrade --wait`, and returns its notes."""

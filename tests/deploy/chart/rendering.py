@@ -55,12 +55,19 @@ def run_helm(*words: str, folder: Path) -> str:
     return finished.stdout
 
 
-def render_beside(running: Iterable[dict], folder: Path, *options: str) -> Revision:
-    """Renders the release kvstore with Helm's `options`, while `lookup` finds `running`."""
+def render_beside(
+    running: Iterable[dict], folder: Path, *options: str, is_new: bool = True
+) -> Revision:
+    """Renders the release kvstore with Helm's `options`, while `lookup` finds `running`.
+
+    Unless it `is_new`, the release stands for one that an older chart has installed.
+    """
     chart = folder / "chart"
     shutil.rmtree(chart, ignore_errors=True)
     shutil.copytree(CHART, chart)
     (chart / "templates" / "_lookup.tpl").write_text(_LOOKUP_IN_FILES)
+    if not is_new:
+        (chart / "templates" / "checks-of-new-release.yaml").unlink()
     (chart / "running").mkdir()
     for each in running:
         name = f"{each['kind']}-{each['metadata']['name']}"

@@ -46,6 +46,7 @@ def get_tls_and_users_while_serving(operator: Operator) -> None:
     operator.take_step(4, {"auth.roles.app": USERS["auth.roles"]["app"]})
     token = operator.kvstore("user", "token", "shop").strip()
     operator.write(gateways=GATEWAYS, is_encrypted=True, token=token)
+    del operator.values["settings"]["auth"]
     assert "WARNING" not in operator.take_step(5)
 
     operator.check_writes()

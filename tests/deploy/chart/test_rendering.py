@@ -77,7 +77,9 @@ def helm(
 def render(
     values: Mapping[str, object], release: str = "kvstore", chart: Path = CHART
 ) -> Manifests:
-    rendered = helm("template", release, "--namespace=shop", values=values, chart=chart)
+    rendered = helm(
+        "template", release, "--is-upgrade", "--namespace=shop", values=values, chart=chart
+    )
     assert rendered.returncode == 0, rendered.stderr
     objects = list(filter(None, yaml.safe_load_all(rendered.stdout)))
     by_name = {f"{each['kind']}/{each['metadata']['name']}": each for each in objects}
@@ -159,8 +161,40 @@ def test_a_bare_on_or_off_which_yaml_reads_as_a_boolean_is_accepted() -> None:
     assert (settings.auth, "auth" in settings.model_fields_set) == ("off", True)
 
 
+@pytest.mark.parametrize(
+    ("values", "is_installed"),
+    [
+        ({}, False),
+        ({"tls": {"secretName": "certs"}}, False),
+        ({"extraEnv": [{"name": "OTEL_AUTH", "value": "auth"}]}, False),
+        ({"tls": {"secretName": "certs"}, "auth": {"enabled": True}}, True),
+        ({"settings": {"auth": False}}, True),
+        ({"settings": {"allow-anonymous": True}}, True),
+        ({"extraEnv": [{"name": "KVSTORE_AUTH", "value": "off"}]}, True),
+        ({"restore": {"claimName": "backups", "args": ["file"]}}, True),
+    ],
+)
+def test_a_new_release_needs_logins_or_the_choice_to_have_none(
+    values: dict[str, object], *, is_installed: bool
+) -> None:
+    rendered = helm("template", "kvstore", values=values)
+    assert (rendered.returncode == 0) == is_installed, rendered.stderr
+    assert ("--set settings.auth=off" in rendered.stderr) != is_installed
+
+
+@pytest.mark.parametrize(
+    "values",
+    [{"settings": {"rejoin": True}}, {"extraEnv": [{"name": "KVSTORE_REJOIN", "value": "true"}]}],
+)
+def test_rejoin_does_not_keep_a_pod_out_that_scaling_has_removed(values: dict[str, object]) -> None:
+    settings = settings_of(render(values), "kvstore-3")
+    assert (settings.rejoin, settings.join_again) == (True, True)
+
+
 def notes_for(values: Mapping[str, object]) -> str:
-    installed = helm("install", "kvstore", "--dry-run=client", values=values)
+    installed = helm(
+        "install", "kvstore", "--dry-run=client", "--set=settings.auth=off", values=values
+    )
     assert installed.returncode == 0, installed.stderr
     return " ".join(installed.stdout.partition("NOTES:")[2].split())
 
@@ -446,7 +480,7 @@ def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:
     ],
 )
 def test_values_that_cannot_work_are_refused(values: dict[str, object], advice: str) -> None:
-    refused = helm("template", "kvstore", values=values)
+    refused = helm("template", "kvstore", "--is-upgrade", values=values)
     assert refused.returncode != 0
     assert advice in refused.stderr
 

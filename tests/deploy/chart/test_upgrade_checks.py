@@ -24,19 +24,21 @@ FIVE = {"replicaCount": 5}
 CHECKED = {"jobs": {"checkSettings": True}}
 AUTH_OFF = {"settings": {"auth": "off"}}
 BALANCED = {"service": {"type": "LoadBalancer"}}
+TRUSTED = {"networkPolicy": {"clients": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]}}
 LARGER = {"persistence": {"size": "11Gi"}}
 
 
 @pytest.fixture(scope="module")
 def last_of(tmp_path_factory):
-    """Returns the last revision of a release that gets these values one after another."""
+    """Returns the last revision of a release that gets these values one after another. The
+    first values need no choice about logins, as with an older chart."""
     folder = tmp_path_factory.mktemp("chart")
 
     @cache
     def render(*history: str):
         running = render(*history[:-1]).objects if history[:-1] else []
         (folder / "my.yaml").write_text(history[-1])
-        return render_beside(running, folder, "--values=my.yaml")
+        return render_beside(running, folder, "--values=my.yaml", is_new=bool(running))
 
     return lambda *history: render(*map(json.dumps, history))
 
@@ -61,6 +63,8 @@ def names(jobs):
         ({}, BALANCED, "service.type is LoadBalancer"),
         (TLS, TLS | {"service": {"type": "NodePort"}}, "service.type is NodePort"),
         (AUTH_OFF, BALANCED, "set `settings: {auth: off}`"),
+        (AUTH_OFF, AUTH_OFF | BALANCED, "as an ipBlock"),
+        (AUTH_OFF, TRUSTED | BALANCED, "set `settings: {auth: off}`"),
         ({}, {"founders": 1}, "use --set founders=3"),
         ({}, {"persistence": {"size": "1Gi"}}, "volumes cannot shrink"),
         ({}, LARGER, "patch pvc data-kvstore-0 data-kvstore-1 data"),
@@ -143,10 +147,14 @@ def test_with_logins_there_is_a_policy_only_on_request(last_of):
     assert "7010" not in json.dumps(policy)
 
 
-@pytest.mark.parametrize("values", [LOGINS, AUTH_OFF])
+@pytest.mark.parametrize("values", [LOGINS, AUTH_OFF | TRUSTED])
 def test_a_load_balancer_needs_logins_or_consent(last_of, values):
     services = of_kind(last_of(values | BALANCED), "Service")
     assert "LoadBalancer" in [each["spec"].get("type") for each in services]
+
+
+def test_a_release_that_has_a_load_balancer_keeps_it_without_new_values(last_of):
+    assert of_kind(last_of(AUTH_OFF | TRUSTED | BALANCED, AUTH_OFF | BALANCED), "Service")
 
 
 def test_the_notes_say_that_reused_values_leave_a_release_open(last_of):
@@ -267,4 +275,6 @@ def test_a_new_installation_on_old_volumes_needs_all_their_nodes(last_of, tmp_pa
 
     volume = {"kind": "PersistentVolumeClaim", "metadata": {"name": "data-kvstore-0"}}
     with pytest.raises(CommandFailed, match="use --set replicaCount=5"):
-        render_beside([*filter(is_kept, last_of(FIVE).objects), volume], tmp_path)
+        render_beside(
+            [*filter(is_kept, last_of(FIVE).objects), volume], tmp_path, "--set=settings.auth=off"
+        )

@@ -34,6 +34,7 @@ def own_facts(settings: NodeSettings, disk: Disk) -> StartFacts:
         join=bool(settings.join),
         rejoin=settings.rejoin,
         auto_join=settings.auto_join,
+        join_again=settings.join_again,
     )
 
 

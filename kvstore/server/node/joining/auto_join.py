@@ -104,8 +104,9 @@ async def _resolve_with_data(
 ) -> Start:
     """Decides for a node that has data.
 
-    Such a node normally restarts. If the cluster has removed or replaced the node but now admits
-    it again, the node sets its data aside, and joins or rejoins.
+    Such a node normally restarts. If the cluster has removed or replaced the node, and the node may
+    and does get admitted again, it sets its data aside. Raises ConfigurationError if it must stay
+    out.
     """
     known = dict.fromkeys((*settings.other_addresses, *identity.peers))
     cluster_map = await newest_map(known, dependencies.open_channel, identity.cluster_id)

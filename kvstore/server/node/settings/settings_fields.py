@@ -103,12 +103,17 @@ class SettingsFields(BaseModel):
     )
     rejoin: bool = Field(
         False,
-        description="Replace this node's lost data with copies from the others. No effect if "
-        "--data-dir has data.",
+        description="Replace this node's lost data with copies from the others. The node then "
+        "never creates a cluster, and stays out once it has been removed.",
     )
     auto_join: bool = Field(
         False,
         description="Create, join or rejoin the cluster as needed.",
+    )
+    join_again: bool = Field(
+        False,
+        description="With --auto-join, join again after a removal, even with --rejoin. For nodes "
+        "that scaling starts and stops, such as pods.",
     )
 
     tls_cert: Path | None = Field(
