@@ -20,9 +20,9 @@ GroupMessage = tuple[GroupId, PeerMessage]
 class Clock(Protocol):
     """The source of time for a node, which tests and the simulation replace.
 
-    Three guarantees depend on it: the staleness of a replica uses the monotonic clock
-    (server/replica/reads/follower_reads.py), and leases and the downtimes that TTLs count use
-    `boot_us` (cluster/raft/lease.py, server/replica/log/downtime.py).
+    Three guarantees depend on `boot_us`: the age of stale reads, leases, and the downtimes that
+    TTLs count (server/replica/reads/follower_reads.py, cluster/raft/lease.py,
+    server/replica/log/downtime.py).
     """
 
     def monotonic_s(self) -> float:
