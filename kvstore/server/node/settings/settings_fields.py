@@ -27,6 +27,7 @@ from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, VALUE_BYTES_MAX_DEFAUL
 from kvstore.parsing.values import checked_address, parse_duration, parse_size, split_list
 from kvstore.security.tls import Tls
 from kvstore.system.machine import expand_home
+from kvstore.cluster.partition.printable import is_printable
 
 _NODE_ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _SPACED_EQUALS: Final = re.compile(r"\s*=\s*")
@@ -395,7 +396,7 @@ class SettingsFields(BaseModel):
     @field_validator("zone")
     @classmethod
     def _check_zone(cls, value: str) -> str:
-        if not value.isprintable():
+        if not is_printable(value):
             raise ValueError(f"is {value!r}, which has characters that cannot be printed")
         return value
 
