@@ -211,7 +211,13 @@ class Member:
             history=world.history,
             contacts=PeerContacts(me, world.members_ids, RAFT.election_ticks_min),
             space=SpaceMonitor(world.disk_reserve_bytes, f"the disk of n{me}"),
-            hooks=HostHooks(self._call_soon, world.clock_of(me), world.clock_of(me), self._on_map, self._on_failure),
+            hooks=HostHooks(
+                self._call_soon,
+                world.clock_of(me),
+                world.clock_of(me),
+                self._on_map,
+                self._on_failure,
+            ),
         )
         local_member = MovedLocalMember(me, frozenset(world.members_ids), {}, world.member_epochs)
         self.replica_manager = ReplicaManager(self.host, local_member, self.replica_factory, engine)

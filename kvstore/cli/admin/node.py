@@ -12,8 +12,9 @@ from kvstore.cli.options import Options, Output, partition_name
 from kvstore.cli.parser import Parser
 from kvstore.cli.progress import status_updates
 from kvstore.cli.suggestions import connection_options
+from kvstore.cluster.ids import NodeId
 from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, InvalidArgument
 
 if TYPE_CHECKING:
     from kvstore import AsyncClient, ClusterStatus
@@ -160,8 +161,7 @@ def add_remove(parser: Parser) -> None:
       kvstore node remove n4
       kvstore node remove n4 --dead
 
-    The command can be repeated: if the cluster has no such node, it says so and exits with 0. With
-    --dead, the exit code is then 5, because after a typo the dead node would keep its vote.
+    The command can be repeated: if the cluster has no such node, it says so and exits with 0.
 
     JSON: {"node", "changed"}.
     """
@@ -176,10 +176,14 @@ def _remove(options: Options, args: Namespace) -> None:
 
     async def remove(client: AsyncClient) -> list[str]:
         """Returns the nodes that the cluster had before."""
-        before = await client.cluster_map()
-        while not await client.reshape("remove-dead" if args.dead else "remove", name):
-            await _wait_until_drained(client, name)
-        return [each.node_id for each in before.nodes]
+        before = [str(each.node_id) for each in (await client.cluster_map()).nodes]
+        try:
+            while not await client.reshape("remove-dead" if args.dead else "remove", name):
+                await _wait_until_drained(client, name)
+        except InvalidArgument:  # the cluster refuses --dead for a name that it lacks
+            if name in before or (await client.cluster_map()).node(NodeId(name)):
+                raise
+        return before
 
     members = _run_interruptible(
         options,
@@ -187,7 +191,7 @@ def _remove(options: Options, args: Namespace) -> None:
         f"other nodes are still taking over the partitions of {name}; repeat the command"
         f" afterwards",
     )
-    is_changed = args.dead or name in members
+    is_changed = name in members
     absent = f"nothing was changed: the cluster has no node {name}, only {', '.join(members)}"
     _report(options, f"{name} is removed" if is_changed else absent, node=name, changed=is_changed)
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from kvstore.cli.admin.users import add_name, apply_access_change, confirm, users_of
+from kvstore.cli.admin.users import add_name, apply_access_change, apply_removal, no_such, users_of
 from kvstore.cli.options import Options, Output, keep_spaces, write_rows
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.codec.text import prefix_option, to_cell, to_json
 from kvstore.console.printing import print_message, write_json
 
 if TYPE_CHECKING:
+    from kvstore.client.admin.access import UserManager
     from kvstore.security.access import Role
 
 _COLUMNS = ("role", "read", "write", "admin")
@@ -71,9 +72,14 @@ def add_remove(parser: Parser) -> None:
 
 def _remove(options: Options, args: Namespace) -> None:
     role = args.role
-    existed = options.run(lambda client: users_of(client).remove_role(role))
-    absent = f"nothing was changed: there is no role {role}"
-    confirm(options, f"role {role} is removed" if existed else absent, role=role, changed=existed)
+
+    async def remove(users: UserManager) -> str:
+        if await users.remove_role(role):
+            return ""
+        _users, found = await users.list(omit_prefixes=True)
+        return no_such("role", role, found)
+
+    apply_removal(options, remove, f"role {role} is removed", role=role)
 
 
 def add_list(parser: Parser) -> None:

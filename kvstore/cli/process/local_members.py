@@ -55,5 +55,10 @@ def add_remove(parser: Parser) -> None:
 
 def _remove(_options: Options, args: Namespace) -> None:
     with waiting_for_nodes() as show:
-        attach(args, show).remove(args.node)
+        cluster = attach(args, show)
+        if args.node not in cluster.node_ids:
+            only = ", ".join(cluster.node_ids)
+            print_message(f"nothing was changed: the cluster has no node {args.node}, only {only}")
+            return
+        cluster.remove(args.node)
     print_message(f"{args.node} is removed")

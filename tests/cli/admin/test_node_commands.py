@@ -59,7 +59,6 @@ def test_a_node_can_be_drained_after_a_dry_run_and_undrained(kvstore: Command) -
 def test_an_invalid_drain_or_removal_is_refused_with_advice(kvstore: Command) -> None:
     for arguments, message in (
         (("drain", "n44"), "there is no node n44 in this cluster; it has n1, n2, n3, n4"),
-        (("remove", "n44", "--dead"), "there is no node n44 in this cluster"),
         (("remove", "n2"), "still holds 3 partitions: kvstore node drain n2 --wait empties it"),
         (("remove", "n2", "--dead"), "node n2 is not dead: it answers"),
     ):
@@ -69,11 +68,14 @@ def test_an_invalid_drain_or_removal_is_refused_with_advice(kvstore: Command) ->
     assert kvstore("node", "drian", "n4").code == 2
 
 
-def test_removing_a_node_that_the_cluster_lacks_succeeds_and_says_so(kvstore: Command) -> None:
-    finished = kvstore("node", "remove", "n44")
+@pytest.mark.parametrize("flags", [(), ("--dead",)])
+def test_removing_a_node_that_the_cluster_lacks_succeeds_and_says_so(
+    kvstore: Command, flags: tuple[str, ...]
+) -> None:
+    finished = kvstore("node", "remove", "n44", *flags)
     message = b"nothing was changed: the cluster has no node n44, only n1, n2, n3, n4\n"
     assert (finished.code, finished.out, finished.err) == (0, message, "")
-    as_json = kvstore("node", "remove", "n44", "--output=json")
+    as_json = kvstore("node", "remove", "n44", *flags, "--output=json")
     assert json.loads(as_json.out) == {"node": "n44", "changed": False}
 
 

@@ -68,10 +68,9 @@ def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Co
     for words in (
         ("user", "token", "cli-bob", "--revoke", token_id[:-1]),
         ("user", "token", "cli-bob", "--revoke", token[:-1]),
-        ("user", "token", "cli-bob", "--revoke", "0" * 16),
+        ("user", "token", "cli-bobb", "--revoke", token_id),
         ("user", "token", "cli-bob", "--revoke", " "),
-        ("user", "revoke", "cli-bob", "no-such-role"),
-        ("user", "remove", "cli-bobb"),
+        ("user", "revoke", "cli-bob", token_id),
     ):
         refused = at_cluster(*words)
         assert refused.code == 5
@@ -84,11 +83,36 @@ def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Co
     assert at_cluster("user", "remove", "cli-bob").code == 0
 
 
+def test_a_script_that_takes_rights_away_can_be_repeated_after_any_of_its_lines(
+    at_cluster: Command,
+) -> None:
+    for line in ("user add cli-kim", "role set cli-intern", "user grant cli-kim cli-intern"):
+        assert at_cluster(*line.split()).code == 0
+    assert "cli-kim exists already" in error_line(at_cluster("user", "add", "cli-kim"))
+    token, _other = (at_cluster("user", "token", "cli-kim").out.decode().strip() for _ in range(2))
+    script = [
+        f"user token cli-kim --revoke {token}",
+        "user token cli-kim --revoke all",
+        "user revoke cli-kim cli-intern",
+        "role remove cli-intern",
+        "user remove cli-kim",
+    ]
+    for line in script[1:]:  # a typo changes nothing, and the message has the right name
+        words = line.split()
+        mistyped = at_cluster(*words[:2], f"{words[2]}m", *words[3:])
+        assert (mistyped.code, f"did you mean {words[2]}?" in error_line(mistyped)) == (0, True)
+    for count in range(1, len(script) + 1):
+        results = [at_cluster(*line.split()) for line in script[:count]]
+        outcomes = [(each.code, "nothing was changed" in error_line(each)) for each in results]
+        assert outcomes == [(0, True)] * (count - 1) + [(0, False)]
+    repeated = at_cluster("user", "remove", "cli-kim", "--output=json")
+    assert (repeated.code, json.loads(repeated.out)) == (0, {"user": "cli-kim", "changed": False})
+
+
 def test_revoking_all_tokens_can_be_repeated_and_says_what_it_has_changed(
     at_cluster: Command,
 ) -> None:
     revoke = "user", "token", "cli-eve", "--revoke", "all"
-    assert at_cluster(*revoke).code == 5  # the name may be misspelt
     at_cluster("user", "add", "cli-eve")
     at_cluster("user", "token", "cli-eve")
     first, second = at_cluster(*revoke), at_cluster(*revoke)

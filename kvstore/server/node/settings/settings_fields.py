@@ -23,11 +23,11 @@ from pydantic import (
 
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, WEIGHT_MAX
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
+from kvstore.cluster.partition.printable import is_printable
 from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, VALUE_BYTES_MAX_DEFAULT, Limits
 from kvstore.parsing.values import checked_address, parse_duration, parse_size, split_list
 from kvstore.security.tls import Tls
 from kvstore.system.machine import expand_home
-from kvstore.cluster.partition.printable import is_printable
 
 _NODE_ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _SPACED_EQUALS: Final = re.compile(r"\s*=\s*")
