@@ -10,6 +10,7 @@ from typing import Final
 
 from kvstore.codec.text import instead_of_pattern
 from kvstore.console.printing import (
+    Messages,
     OutputLost,
     discard_output,
     flush_or_discard,
@@ -98,12 +99,22 @@ def run_reporting_errors(work: Callable[[], int]) -> int:
         print_error(f"{name}{problem.strerror or problem}")
         code = ExitCode.USAGE
     except Exception:
-        print_error("this is a bug in kvstore; please report it with what follows")
-        import traceback  # noqa: PLC0415 - seldom
-
-        traceback.print_exc()
+        _report_bug()
         code = ExitCode.BUG
     return int(code)
+
+
+def _report_bug() -> None:
+    """Prints the exception that is being handled."""
+    import traceback  # noqa: PLC0415 - seldom
+
+    message = "this is a bug in kvstore; please report it with what follows"
+    if Messages.are_json:
+        with suppress(OSError):
+            print_message(f"{message}\n{traceback.format_exc()}", is_fatal=True)
+    else:
+        print_error(message)
+        traceback.print_exc()
 
 
 def report_missing_key(key: bytes, cluster: str = "") -> int:
@@ -123,7 +134,7 @@ def print_error(message: str) -> None:
         half = _MESSAGE_MAX // 2
         message = f"{message[:half]} … {message[-half:]}"
     with suppress(OSError):
-        print_message(message)
+        print_message(message, is_fatal=True)
 
 
 def _report_lost_output(lost: OutputLost) -> ExitCode:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 try:
     from kvstore.cli.exits import run_reporting_errors
-    from kvstore.console.printing import prepare_streams
+    from kvstore.console.printing import Messages, prepare_streams
 except KeyboardInterrupt:  # Ctrl-C during imports exits as in `run_reporting_errors`
     exec("")  # noqa: S102 - see there
     sys.exit(130)
@@ -50,7 +50,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return run_reporting_errors(
             lambda: print_completions(os.environ["_KVSTORE_COMPLETE"], os.environ)
         )
-    return run_reporting_errors(lambda: _run(argv))
+    try:
+        return run_reporting_errors(lambda: _run(argv))
+    finally:
+        Messages.are_json = False
 
 
 def _run(argv: Sequence[str]) -> int:

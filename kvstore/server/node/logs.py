@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import io
+import logging
 import os
 import select
 import stat
@@ -100,6 +101,15 @@ class BestEffortStream:
             self._stream.flush()
 
 
+class LibraryLogs(logging.Handler):
+    """Gives the warnings of the client, asyncio and other libraries the format of our log."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Logs `record` as a warning or an error."""
+        log = structlog.get_logger()
+        (log.error if record.levelno >= logging.ERROR else log.warning)(self.format(record))
+
+
 def _sanitize_line(_logger: object, _level: str, line: Any) -> str:
     """Redacts tokens and escapes control characters in a log line, which may contain text from
     clients.
@@ -113,6 +123,7 @@ def _sanitize_line(_logger: object, _level: str, line: Any) -> str:
 def configure_logging(level: str, *, as_json: bool) -> None:
     """Logs events of `level` and above: as key=value pairs, or as one JSON object a line."""
     _unblock_stderr()
+    logging.lastResort = LibraryLogs(logging.WARNING)
     renderer = (
         structlog.processors.JSONRenderer()
         if as_json

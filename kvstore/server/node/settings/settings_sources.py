@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ from pydantic import ValidationError
 
 from kvstore.errors import ConfigurationError
 from kvstore.parsing.misspelt import PREFIX, closest_match
+from kvstore.parsing.switches import is_on
 from kvstore.server.node.settings.container_number import with_container_number
 from kvstore.server.node.settings.settings import NodeSettings
 from kvstore.server.node.settings.settings_file import read_settings
@@ -40,6 +42,14 @@ def load_settings(
         return NodeSettings.model_validate(given)
     except ValidationError as problem:
         raise ConfigurationError(_format_errors(problem)) from problem
+
+
+def has_json_log(flags: Mapping[str, object], toml_file: Path | None) -> bool:
+    """Returns the setting `log_json`, even if others are invalid, or the file is unreadable."""
+    in_file: Mapping[str, object] = {}
+    with suppress(ConfigurationError):
+        in_file = {} if toml_file is None else read_settings(expand_home(toml_file))
+    return is_on({**in_file, **_environment_settings(os.environ), **flags}.get("log_json"))
 
 
 def _environment_settings(environment: Mapping[str, str]) -> dict[str, str]:
