@@ -44,13 +44,11 @@ def test_a_level_costs_at_most_twice_as_much_as_all_keys_below_it(stage, folder_
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("partitions", "folder_keys"), [(1, 3000), (16, 3000), (16, 100_000)])
-def test_the_keys_of_large_folders_are_skipped(stage, partitions, folder_keys, request):
+def test_the_keys_of_large_folders_are_skipped(stage, partitions, folder_keys):
     fill(stage, 3, folder_keys)
     node_lines(stage, 3, "/")  # the first requests also pay for finding the hot keys of the writes
     stage.wait(1)
     level = node_lines(stage, 3, "/")
     assert level <= 2 * RELEASED_LINES[partitions]
-    if (partitions, folder_keys) == (16, 3000):
-        reason = "a request for each folder and partition costs more than its 190 keys"
-        request.applymarker(pytest.mark.xfail(reason=reason))
+    # With 16 partitions and 3,000 keys this barely holds: each request skips only 190 keys.
     assert level <= 2 * node_lines(stage, 3 * folder_keys)
