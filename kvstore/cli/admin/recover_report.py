@@ -237,7 +237,7 @@ def _describe_loss(keep: str, lost: LostWrites) -> str:
     if lost.partitions:
         keys = counted(lost.keys, "keys", commas=True)
         keys = f"at least {keys} ({lost.problem})" if lost.problem else keys
-        names = [*map(to_cell, lost.examples), *["…"] * (lost.keys > len(lost.examples))]
+        names = [*map(to_cell, sorted(lost.examples)), *["…"] * (lost.keys > len(lost.examples))]
         parts.append(
             f"writes in partitions {format_ranges(lost.partitions)}, to {keys}"
             + (f": {', '.join(names)}" if names else "")

@@ -79,9 +79,10 @@ SCENES = [
 def sell(site, name, random):
     """Runs transfers, each with an order, until their program is killed in mid-flight.
 
-    Returns the acknowledged orders. Some of their transactions are not resolved yet.
+    Returns each acknowledged order with the partition that has decided its transaction. Some of
+    these transactions are not resolved yet.
     """
-    program, orders, numbers = site.program(timeout_s=30), set(), count()
+    program, orders, numbers = site.program(timeout_s=30), {}, count()
 
     async def keep_selling():
         for number in numbers:
@@ -93,7 +94,7 @@ def sell(site, name, random):
                 txn.put(order, "")
 
             await program.kv.run(transfer)
-            orders.add(order)
+            orders[order] = max(map(partition_of, (order, payer, payee)))
 
     for _ in range(4):
         program.start(keep_selling())
@@ -144,7 +145,7 @@ def stored_values(site):
 
 def prepare_volumes(site, older, ages, writers, random):
     """Leaves all nodes stopped. Returns the orders that all volumes have, and the later ones that
-    a newer volume has."""
+    newer volumes have, together with their outcome."""
     site.start()
     site.admin = site.program(timeout_s=30)
     site.heal()
@@ -153,7 +154,7 @@ def prepare_volumes(site, older, ages, writers, random):
     # Expiries raise the revisions of both branches, although no client writes.
     for ttl in (2, 600):
         site.admin.run(site.admin.kv.put_many(dict.fromkeys(keys_named(f"s{ttl}"), ""), ttl=ttl))
-    common, recent = sell(site, "ancient", random), set()
+    common, recent = sell(site, "ancient", random), {}
     volumes = {machine: snapshot(machine) for machine in older}
     site.wait(SAVED_S)
     restart(site)
@@ -171,7 +172,10 @@ def prepare_volumes(site, older, ages, writers, random):
         machine.kill()
     for machine, volume in volumes.items():
         roll_back(machine, volume)
-    return common, {key for key in recent if newer & {*cluster_map.replicas_of(partition_of(key))}}
+    held = {each for each in range(PARTITIONS) if newer & {*cluster_map.replicas_of(each)}}
+    return {*common}, {
+        key for key, primary in recent.items() if {partition_of(key), primary} <= held
+    }
 
 
 @pytest.mark.parametrize(("case", "ages", "writers"), SCENES)
@@ -200,15 +204,9 @@ def test_a_rollback_is_recovered_in_any_start_order(case, ages, writers):
         assert common | (later if keep == "older" or not was_asked else set()) <= stored.keys()
         assert recent | later <= stored.keys() | saved
         if keep == "newer" or not was_asked:
-            assert_is_whole_or_named(recent, stored, plan)
+            assert recent <= stored.keys()
         if len(order) == 3:
             assert sum(int(stored.get(each, 0)) for each in ACCOUNTS) == 0
-            assert not plan.broken or not plan.older_partitions
+            assert not plan.older_partitions
         elif sum(int(stored.get(each, 0)) for each in ACCOUNTS):
             assert plan.older_partitions or plan.broken
-
-
-def assert_is_whole_or_named(orders, stored, plan):
-    """An order may be missing only if its transaction's outcome was lost with another partition."""
-    named = {each.partition for each in plan.broken}
-    assert {partition_of(each) for each in orders - stored.keys()} <= named
