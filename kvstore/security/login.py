@@ -5,6 +5,7 @@ Tokens travel as `authorization: Bearer …`, which any gRPC client can send.
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 import time
 from pathlib import Path
@@ -133,9 +134,18 @@ def token_id_in(authorization: str) -> str:
     return "" if token is None else token.id
 
 
-def new_token() -> str:
-    """Returns a new token with a secret of 256 random bits."""
-    return f"{TOKEN_PREFIX}_{secrets.token_hex(8)}_{secrets.token_urlsafe(32)}"
+def new_token(cluster_id: str = "") -> str:
+    """Returns a new token with a secret of 256 random bits. Its id ends in the cluster's tag."""
+    token_id = secrets.token_hex(5) + cluster_tag(cluster_id)
+    return f"{TOKEN_PREFIX}_{token_id}_{secrets.token_urlsafe(32)}"
+
+
+def cluster_tag(cluster_id: str) -> str:
+    """Returns the six hexadecimal digits that end the id of each token made in this cluster.
+
+    By them, a mirror tells a standby's own token from a copy of one that the source has revoked.
+    """
+    return hashlib.sha256(cluster_id.encode()).hexdigest()[:6]
 
 
 def _read_text(file: Path) -> str:

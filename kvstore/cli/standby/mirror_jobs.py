@@ -21,11 +21,12 @@ from kvstore.codec.text import counted, to_json
 from kvstore.console.printing import OutputLost, print_message, shortened
 from kvstore.datatools.mirror.compare import compare
 from kvstore.datatools.mirror.mirror import Mirror, MirrorStatus
-from kvstore.datatools.mirror.users import compare_users, summary
+from kvstore.datatools.mirror.users import UserComparison, compare_users, summary
 from kvstore.errors import OutcomeUnknown, PermissionDenied
 from kvstore.server.metrics.services import MirrorMetrics
 
 _POLL_S: Final = 0.1
+_REREAD_S: Final = 0.5
 _DIFFERENCES_SHOWN: Final = 10
 
 
@@ -103,29 +104,44 @@ async def verify_mirror(
                 settle_s=args.wait,
                 progress=lambda keys: advance(0, keys),
             )
-        users = None if args.prefix else await _differences_of_users(source, target)
+        users = await _compare_users(source, target, args.prefix, args.wait)
     different = len(found.differences) + found.unlisted
     shown = list(islice(found.differences.items(), _DIFFERENCES_SHOWN))
     lines = [f"{shortened(key)}: {difference}" for key, difference in shown]
     keys = "key" if different == 1 else "keys"
-    lines.append(
-        f"the clusters differ in {different} {keys}; the source has {found.keys}"
-        if different
-        else f"both clusters are equal: {counted(found.keys, 'keys')}"
-    )
+    is_equal = not different and (users is None or users.is_followed)
+    if different:
+        lines.append(f"the clusters differ in {different} {keys}; the source has {found.keys}")
+    elif is_equal:
+        lines.append(f"both clusters are equal: {counted(found.keys, 'keys')}")
+    else:
+        lines.append(f"the clusters differ in users or roles, and in none of {found.keys} keys")
     examples = [{"key": to_json(key), "difference": difference} for key, difference in shown]
-    result = {"equal": not different, "keys": found.keys, "different": different}
-    options.show(result, "\n".join(lines), {"examples": examples, "users": users})
-    return ExitCode.NO if different else ExitCode.DONE
+    result = {"equal": is_equal, "keys": found.keys, "different": different}
+    options.show(result, "\n".join(lines), {"examples": examples, "users": users and users.lines})
+    return ExitCode.DONE if is_equal else ExitCode.NO
 
 
-async def _differences_of_users(source: AsyncClient, target: AsyncClient) -> list[str] | None:
-    """Reports and returns how the users differ. Returns None if the caller may not read them."""
+async def _compare_users(
+    source: AsyncClient, target: AsyncClient, prefix: bytes, wait_s: float
+) -> UserComparison | None:
+    """Reports and returns how the users differ, after up to `wait_s` for a mirror to follow them.
+
+    Returns None if the caller may not read them, or if a mirror of a prefix has nothing to revoke.
+    """
+    now_s = asyncio.get_running_loop().time
+    until_s = now_s() + wait_s
     try:
-        lines = await compare_users(source, target)
+        while not (found := await compare_users(source, target, prefix)).is_followed:
+            if now_s() >= until_s:
+                break
+            await asyncio.sleep(_REREAD_S)
     except PermissionDenied as problem:
-        print_message(f"the users were not compared: {problem}")
+        if not prefix:
+            print_message(f"the users were not compared: {problem}")
         return None
-    if lines:
-        print_message(f"the clusters' users differ: {summary(lines)}")
-    return lines
+    if prefix and found.is_followed:
+        return None
+    if found.lines:
+        print_message(f"the clusters' users differ: {summary(found.lines)}")
+    return found

@@ -20,8 +20,9 @@ def add_mirror(parser: Parser) -> None:
     one state of the source to the next, about once a second. The target may have any number of
     nodes and partitions. It refuses other clients' writes until `kvstore promote`.
 
-    Without --prefix, the target also follows the source's users and roles, if you are an admin of
-    both clusters. Those that were created only in the target stay, and so does the mirror's login.
+    If you are an admin of both clusters, the source decides about every user and role that it has.
+    Names and tokens that were made in the target stay, and so does the mirror's login. With
+    --prefix, the mirror adds no user, and only takes away what the source has revoked.
 
     The mirror saves its position in the target, and continues from there after a restart. If the
     source no longer has the changes since then, it compares all keys. A second mirror of the same
@@ -37,8 +38,8 @@ def add_mirror(parser: Parser) -> None:
     --endpoints, --tls-* and --token-file are for the source. The target never gets these
     credentials: give its own with the options --to-*.
 
-    --verify only compares, and exits with code 1 if a key still differs after --wait. It also
-    reports how the users differ.
+    --verify only compares, and exits with code 1 if a key, or a user or role of the source, still
+    differs after --wait.
 
     examples:
       kvstore mirror --to 10.0.1.1:7001,10.0.1.2:7001
@@ -80,7 +81,7 @@ def add_mirror(parser: Parser) -> None:
     parser.switch("--read-only", "Make the target refuse the writes of other clients. [default]")
     parser.switch("--writable", "Do not make the target read-only. Others' writes may be lost.")
     parser.switch("--verify", "Compare both clusters, and change nothing.")
-    parser.option("--wait TIME", "How long --verify waits for a key.", duration(or_zero=True))
+    parser.option("--wait TIME", "How long --verify waits for the mirror.", duration(or_zero=True))
     parser.option("--interval TIME", "How often to print the lag.", duration())
     parser.option("--metrics-listen HOST:PORT", "Serve /metrics and /healthz by HTTP.")
     parser.set_defaults(run=_mirror, interval=10.0, wait=5.0)
@@ -127,7 +128,7 @@ def add_switchover(parser: Parser) -> None:
     target. From then on, the source refuses writes with an error that names the target's endpoints.
 
     If you are an admin of both clusters, the target also gets the source's users and roles, as
-    from a mirror. With --prefix, it gets only those whose names are unused there.
+    from a mirror. With --prefix, it also gets those whose names are unused there.
 
     The source becomes the standby: run `kvstore mirror` in the other direction to keep it up to
     date, or `kvstore switchover` to move back. If the command is interrupted, run it again, or give

@@ -137,7 +137,7 @@ async def _end_mirroring(target: MirrorTarget, warn: Warn, *, refuse_older_token
             client, ReadOnlyPrefix(target.prefix), target.require_claim, lift=True
         )
     await record_promotion(client, target.prefix, target.state.source)
-    if target.state.users is not None:
+    if target.state.users is not None and not target.prefix:
         await record_users(client, target.state.source, target.state.users)
     await target.release()
 

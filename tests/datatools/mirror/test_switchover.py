@@ -171,10 +171,10 @@ def test_a_slow_last_mark_is_not_discarded(sites: Sites) -> None:
     switchover = sites.switchover()
     copy_users = Switchover._copy_users
 
-    async def after_many_writes(self: Switchover) -> tuple[int, int]:
+    async def after_many_writes(self: Switchover) -> None:
         await switchover.a.put_many(keys)
         sites.separate(switchover, sites.b, 0.8)
-        return await copy_users(self)
+        await copy_users(self)
 
     keys = numbered(100)
     with pytest.MonkeyPatch.context() as patch:
@@ -300,7 +300,7 @@ def test_a_switchover_adds_users_and_roles_and_reports_those_that_differ(sites: 
     result = switchover.result()
     assert (result.users, result.roles) == (1, 1)
     assert sites.run(copy.export()).users["web"] == sites.run(original.export()).users["web"]
-    (warning,) = switchover.warnings
+    warning = switchover.warnings[-1]
     assert re.fullmatch(
         r"the clusters' users differ: token \w+ of user job is only in the target;"
         " user former is only in the target",

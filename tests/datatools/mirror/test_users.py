@@ -11,23 +11,26 @@ import pytest
 from kvstore import InvalidArgument, LocalCluster
 from kvstore.client.admin.access import UserManager, user_message
 from kvstore.client.admin.following.user_changes import (
+    Entry,
     FollowedUsers,
+    Link,
     compared,
     differences,
     entries_of,
-    login_entries,
     plan_changes,
 )
 from kvstore.datatools.mirror import users as following
+from kvstore.datatools.mirror.switchover import Switchover
 from kvstore.generated.kvstore.v1.admin_pb2 import ChangeAccessRequest
 from kvstore.security import access as rules
 from kvstore.security.access import Access, Role, TokenHash
 from kvstore.server.service.admin.access_service import _change_of
 from tests.conftest import Command
-from tests.datatools.mirror.sites import Process, Sites, crash, numbered, start, two_sites
+from tests.datatools.mirror.sites import Sites, crash, numbered, start, two_sites
 from tests.datatools.mirror.test_command import mirroring
 
 TOKEN_IDS = (f"{number:016x}" for number in count())
+LINK, BACK = Link("source", "standby"), Link("standby", "source")
 
 
 def changed(access: Access, change) -> Access:
@@ -56,6 +59,19 @@ def after_random_changes(access: Access, random: Random, names: str) -> Access:
     return access
 
 
+def followed(
+    known: FollowedUsers, source: Access, standby: Access, link: Link = LINK
+) -> tuple[FollowedUsers, list[Access]]:
+    """Returns what a mirror knows in the end, and each state that the standby has had."""
+    states = [standby]
+    while True:
+        known = compared(known, source, states[-1], link)
+        if not (changes := plan_changes(known, source, states[-1], link)):
+            return known, states
+        for change in changes:
+            states.append(changed(states[-1], _change_of(states[-1], change.request)))
+
+
 @pytest.mark.parametrize("seed", range(40))
 def test_a_standby_gets_each_change_and_loses_nothing_that_is_valid_or_its_own(seed):
     random = Random(seed)
@@ -63,38 +79,48 @@ def test_a_standby_gets_each_change_and_loses_nothing_that_is_valid_or_its_own(s
     own = standby = after_random_changes(Access(), random, "xyz")
     for _ in range(10):
         source = after_random_changes(source, random, "abc")
-        known = compared(known, source, standby)
         lasting = entries_of(standby).keys() & entries_of(source).keys() | entries_of(own).keys()
-        for change in plan_changes(known, source, standby, spared=()):
-            standby = changed(standby, _change_of(standby, change.request))
-            assert entries_of(standby).keys() >= lasting
-        known = compared(known, source, standby)
+        known, states = followed(known, source, standby)
+        assert all(entries_of(each).keys() >= lasting for each in states)
+        standby = states[-1]
         assert entries_of(standby) == entries_of(source) | entries_of(own)
-        assert plan_changes(known, source, standby, spared=()) == []
-        assert plan_changes(known.swapped(), standby, source, spared=()) == []
+        assert differences(source, standby) == differences(Access(), own)
+        assert followed(known.swapped(), standby, source, BACK)[1] == [source]
 
 
-def test_the_mirrors_own_login_stays_whatever_the_source_does():
+@pytest.mark.parametrize("has_certificate", [False, True])
+def test_the_mirrors_own_login_stays_whatever_the_source_does_and_shelters_nobody(has_certificate):
     tokens = tuple(TokenHash(next(TOKEN_IDS), bytes(32)) for _ in range(2))
-    standby = Access(1, [Role("m", is_admin=True)], [rules.User("mirror", ("m",), tokens)])
-    known = compared(FollowedUsers(), standby, standby)
-    spared = login_entries(standby, "mirror", tokens[0].id)
-    for source in (Access(2), Access(2, [Role("m")], [rules.User("mirror")])):
-        changes = plan_changes(known, source, standby, spared)
-        assert [str(each.entry) for each in changes] == [f"token {tokens[1].id} of user mirror"]
-
-
-def test_a_role_on_which_the_clusters_never_agreed_is_reported_but_not_replaced():
-    source, standby = Access(1, [Role("app", write=(b"",))]), Access(1, [Role("app")])
-    assert plan_changes(compared(FollowedUsers(), source, standby), source, standby, ()) == []
-    assert differences(source, standby) == ["role app differs"]
+    root, ada = Role("root", (b"",), (b"",), is_admin=True), rules.User("ada", ("root",))
+    mirror = rules.User("mirror", ("root",), tokens)
+    before = Access(1, [root], [ada, mirror])
+    link = LINK._replace(user="mirror", token_id="" if has_certificate else tokens[0].id)
+    known, _ = followed(FollowedUsers(), before, before, link)
+    for source in (Access(2), Access(2, [Role("root")], [ada, mirror])):
+        later, states = followed(known, source, before, link)
+        for each in states:
+            assert each.rights_of("mirror").is_admin
+            assert each.rights_of("mirror").covers_all_keys
+        assert states[-1].users["mirror"].tokens == tokens[: not has_certificate]
+        assert not states[-1].rights_of("ada").is_admin
+        assert differences(source, followed(later, source, states[-1])[1][-1]) == []
+        assert differences(before, followed(later, before, states[-1], link)[1][-1]) == []
 
 
 @pytest.mark.parametrize("right", [{"read": (b"",)}, {"write": (b"",)}, {"is_admin": True}])
-def test_a_role_loses_each_kind_of_right_as_in_the_source(right):
+def test_a_role_loses_each_kind_of_right_as_in_the_source_also_at_the_first_look(right):
     source, standby = Access(2, [Role("app")]), Access(1, [Role("app", **right)])
-    (change,) = plan_changes(compared(FollowedUsers(), standby, standby), source, standby, ())
-    assert changed(standby, _change_of(standby, change.request)).roles == source.roles
+    assert differences(source, standby) == ["role app differs"]
+    assert followed(FollowedUsers(), source, standby)[1][-1].roles == source.roles
+
+
+def test_a_revoked_token_that_an_earlier_mirror_took_for_the_standbys_own_is_revoked():
+    """Release 0.16.0 did so if the token was revoked before its first look."""
+    token = TokenHash(next(TOKEN_IDS), bytes(32))
+    source = Access(2, [], [rules.User("web")])
+    standby = Access(1, [], [rules.User("web", (), (token,))])
+    known = FollowedUsers((Entry("user", "web").digest,), (Entry("token", "web", token.id).digest,))
+    assert followed(known, source, standby)[1][-1].users == source.users
 
 
 class Users:
@@ -118,9 +144,28 @@ class Users:
     def remove(self, name: str) -> None:
         self.run(self.manager.remove(name))
 
+    def give(self, name: str, role: Role) -> None:
+        self.run(self.manager.set_role(role))
+        self.run(self.manager.add(name))
+        self.run(self.manager.grant(name, role.name))
+
+    def new_token(self, name: str) -> str:
+        return self.run(self.manager.new_token(name))
+
+    def restore_from(self, other: Users) -> None:
+        self.run(self.manager.restore(other.access))
+
+    def reads(self, token: str, key: bytes) -> bool:
+        access = self.access
+        return access.rights_of(access.user_of(token) or "").reads.has(key)
+
+    @property
+    def access(self) -> Access:
+        return self.run(self.manager.export())
+
     @property
     def names(self) -> set[str]:
-        return {*self.run(self.manager.export()).users}
+        return {*self.access.users}
 
 
 @pytest.fixture
@@ -133,9 +178,94 @@ def b(sites):
     return Users(sites, sites.kv.b)
 
 
-def follow(sites: Sites, mirror: Process) -> None:
-    sites.wait(following.READ_EVERY_S)
+READER = Role("reader", read=(b"",))
+REVOCATIONS = {
+    "token": lambda users: users.revoke_token("bob"),
+    "user": lambda users: users.remove("bob"),
+    "grant": lambda users: users.revoke("bob", "reader"),
+    "narrowed role": lambda users: users.set_role(Role("reader", read=(b"app/public/",))),
+    "removed role": lambda users: users.remove_role("reader"),
+}
+
+
+@pytest.mark.parametrize("prefix", [b"", b"app/"])
+@pytest.mark.parametrize("revoked", REVOCATIONS)
+def test_a_revocation_before_the_first_look_reaches_the_standby(sites, a, b, revoked, prefix):
+    a.give("bob", READER)
+    token = a.new_token("bob")
+    b.restore_from(a)
+    b.give("monitor", Role("own", read=(b"",)))
+    own = b.new_token("monitor")
+    sites.run(REVOCATIONS[revoked](a.manager))
+    assert not sites.run(following.compare_users(sites.kv.a, sites.kv.b, prefix)).is_followed
+    sites.mirror_once(prefix)
+    assert (b.reads(token, b"app/secret"), b.reads(own, b"app/secret")) == (False, True)
+    assert sites.run(following.compare_users(sites.kv.a, sites.kv.b, prefix)).is_followed
+
+
+def test_a_user_without_a_token_goes_if_only_a_backup_can_have_brought_it(sites, a, b):
+    for name in ("ada", "bob"):
+        a.give(name, READER)
+    b.restore_from(a)
+    sites.run(b.manager.add("monitor"))
+    a.remove("bob")
+    warnings = sites.mirror_once().warnings
+    assert b.names == {"ada", "monitor"}
+    assert warnings[0] == "these users are only in the target, and stay there: monitor"
+
+
+def test_a_token_of_the_standby_stays_with_its_user_but_a_grant_there_does_not(sites, a, b):
+    a.give("bob", Role("public", read=(b"public/",)))
+    b.restore_from(a)
+    own = b.new_token("bob")
+    b.give("bob", READER)
+    sites.mirror_once()
+    assert (b.reads(own, b"public/key"), b.reads(own, b"secret")) == (True, False)
+
+
+def test_a_user_of_the_standby_makes_way_for_one_of_the_source_and_keeps_its_rights(sites, a, b):
+    a.add("web")
+    b.give("ops", READER)
+    own, mirror = b.new_token("ops"), sites.mirror()
     mirror.catch_up()
+    a.give("ops", Role("public", read=(b"public/",)))
+    token = a.new_token("ops")
+    mirror.catch_up()
+    assert b.access.users["ops"] == a.access.users["ops"]
+    assert (b.reads(token, b"secret"), b.reads(own, b"secret")) == (False, True)
+    assert any(f"own is now {b.access.user_of(own)}" in each for each in mirror.warnings)
+    a.remove("ops")
+    mirror.catch_up()
+    assert b.reads(own, b"secret")
+
+
+def test_an_overwrite_of_a_promoted_standby_removes_whom_the_source_has_removed(sites, a, b):
+    for name in ("ada", "bob"):
+        sites.run(a.manager.add(name))
+    b.add("monitor")
+    sites.mirror_once()
+    sites.promote(sites.kv.b)
+    a.remove("bob")
+    sites.mirror_once(overwrite=True)
+    assert b.names == {"ada", "monitor"}
+
+
+@pytest.mark.parametrize("moment", ["_pause", "_demote_source"])
+def test_a_revocation_during_a_switchover_reaches_the_target(sites, a, b, moment, monkeypatch):
+    async def revoke_first(switchover: Switchover, *arguments):
+        monkeypatch.undo()
+        await UserManager(switchover._source).remove("bob")
+        if moment == "_demote_source":
+            raise InvalidArgument("interrupted after the decision")
+        return await getattr(switchover, moment)(*arguments)
+
+    a.add("web", "bob")
+    monkeypatch.setattr(Switchover, moment, revoke_first)
+    try:
+        sites.switchover().result()
+    except InvalidArgument:
+        sites.switchover().result()
+    assert b.names == {"web"}
 
 
 def test_a_removal_reaches_the_standby_also_while_the_mirror_is_down(sites, a, b):
@@ -145,8 +275,8 @@ def test_a_removal_reaches_the_standby_also_while_the_mirror_is_down(sites, a, b
     mirror.catch_up()
     assert b.names == {"web", "bob", "eve", "monitor"}
     a.remove("bob")
-    follow(sites, mirror)
-    assert mirror.warnings == ["removed user bob from the target, as in the source"]
+    mirror.catch_up()
+    assert mirror.warnings[1:] == ["removed user bob from the target, as in the source"]
     mirror.end_process()
     a.remove("eve")
     sites.mirror_once()
@@ -192,21 +322,35 @@ def test_a_mistaken_change_of_a_shared_role_or_user_in_the_standby_is_put_back(
     sites.run(b.manager.set_role(Role("app", read=(b"",))))
     b.remove("web")
     if is_running:
-        follow(sites, mirror)
+        mirror.catch_up()
         assert [each.split(" in ")[0] for each in mirror.warnings] == [
-            "put back role app",
-            "put back user web",
+            "set role app",
+            "set user web",
         ]
     else:
         sites.run(a.manager.set_role(Role("app", read=(b"app/img/",))))
         sites.mirror_once()
-    assert sites.run(following.compare_users(sites.kv.a, sites.kv.b)) == []
+    assert sites.run(following.compare_users(sites.kv.a, sites.kv.b)).lines == []
 
 
-def test_a_mirror_of_a_prefix_leaves_the_users_alone(sites, a, b):
+def test_a_mirror_of_a_prefix_adds_no_user_and_leaves_those_of_other_keys_alone(sites, a, b):
+    a.give("moved", Role("other", read=(b"other/",)))
+    a.add("moved")
+    b.restore_from(a)
+    a.remove("moved")
     a.add("web")
     sites.mirror_once(b"app/")
-    assert b.names == set()
+    assert b.names == {"moved"}
+
+
+@pytest.mark.parametrize("revoked", REVOCATIONS)
+def test_a_revocation_after_the_switchover_of_a_prefix_comes_back(sites, a, b, revoked):
+    a.give("bob", READER)
+    token = a.new_token("bob")
+    sites.switchover(b"app/").result()
+    sites.run(REVOCATIONS[revoked](b.manager))
+    sites.switchover(b"app/", back=True).result()
+    assert not a.reads(token, b"app/secret")
 
 
 def test_a_switchover_of_a_prefix_merges_no_users_of_the_same_name(sites, a, b):
@@ -272,7 +416,7 @@ def test_a_user_over_a_limit_holds_up_neither_keys_nor_other_users(sites, a, b):
     assert not mirror.mirror.status.has_users
     sites.run(b.manager.revoke_token("full"))
     sites.until(lambda: mirror.mirror.status.has_users)
-    assert sites.run(following.compare_users(sites.kv.a, sites.kv.b)) == []
+    assert sites.run(following.compare_users(sites.kv.a, sites.kv.b)).lines == []
 
 
 def test_many_users_hold_up_no_key_and_fit_into_a_promotion(sites, a, b):
@@ -284,7 +428,7 @@ def test_many_users_hold_up_no_key_and_fit_into_a_promotion(sites, a, b):
     assert not sites.differences()
     assert len(b.names) < 100
     sites.until(lambda: mirror.mirror.users.added["user"] == 100)
-    follow(sites, mirror)
+    mirror.catch_up()
     mirror.end_process()
     sites.promote(sites.kv.b)
     b.remove("user7")
@@ -335,10 +479,11 @@ def test_only_an_admin_follows_users_and_it_keeps_its_certificates_login(
         assert "users were not compared" in command("mirror", "--verify", *mirror).err
 
         run(source, "role set m --read-all --admin")
-        verified = command("mirror", "--verify", *mirror)
-        assert (verified.code, "user m is only in the source" in verified.err) == (0, True)
+        verified = command("mirror", "--verify", "--wait", "0", *mirror)
+        assert (verified.code, "user m is only in the source" in verified.err) == (1, True)
         with mirroring(*mirror):
             run(source, "user remove admin")
         with mirroring(*mirror):
             verified = command("mirror", "--verify", *mirror)
-        assert verified.err.endswith("users differ: user admin is only in the target\n")
+        assert verified.code == 0
+        assert verified.err.endswith("user admin is only in the target\n")

@@ -1,0 +1,1 @@
+"""Properties of a standby: the rights in it, and the repetition of its commands."""
