@@ -9,7 +9,7 @@ file   prologue | mark frame | changes frame* | end frame
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from struct import Struct
 from typing import BinaryIO, Final
@@ -19,6 +19,7 @@ import xxhash
 from kvstore.backup import file_format
 from kvstore.backup.file_format import FrameKind
 from kvstore.backup.reader import FrameReader
+from kvstore.cluster.watermarks import Watermark
 from kvstore.codec.backup import CHUNK_BYTES
 from kvstore.codec.byteslist import (
     CodecError,
@@ -31,6 +32,7 @@ from kvstore.codec.record import record_expiry_ms
 
 _FORMAT: Final = 3
 _U64: Final = Struct("<Q")
+_WATERMARK: Final = Struct("<QQQ")
 _LENGTHS_BYTES: Final = 8
 
 KeyChange = tuple[bytes, bytes | None]
@@ -80,10 +82,14 @@ class IncrementWriter:
             self._pending.append((key, record))
             self._pending_bytes += size
 
-    def finish(self, witnesses: Witnesses = ()) -> None:
-        """Completes the increment."""
+    def finish(
+        self, witnesses: Witnesses = (), watermarks: Mapping[int, Watermark] | None = None
+    ) -> None:
+        """Completes the increment. `watermarks` are those of the nodes' logs, by replica id."""
         self._write_pending()
         listed = encode_list([_U64.pack(revision) + key for key, revision in witnesses])
+        for replica, each in (watermarks or {}).items():
+            listed += _WATERMARK.pack(replica, each.run, each.batch)
         self._write_frame(FrameKind.INCREMENT_END, _U64.pack(self._digest.intdigest()) + listed)
 
     def _write_pending(self) -> None:
@@ -108,6 +114,8 @@ class IncrementReader(FrameReader):
         super().__init__(file, name)
         self.witnesses: Witnesses = ()
         """Set once all chunks have been read."""
+        self.watermarks: dict[int, Watermark] = {}
+        """Set together with `witnesses`. Releases up to 0.16.0 stored none."""
         kind, payload, frame = self._read_frame()
         self._digest.update(frame)
         self.fingerprint = xxhash.xxh3_64_hexdigest(payload)
@@ -143,7 +151,11 @@ class IncrementReader(FrameReader):
     def _read_end(self, payload: bytes) -> None:
         if not payload.startswith(_U64.pack(self._digest.intdigest())) or self._file.read(1):
             raise CodecError("the end does not match the file's contents")
-        listed, _position = decode_list(payload, _U64.size)
+        listed, position = decode_list(payload, _U64.size)
+        if (len(payload) - position) % _WATERMARK.size:
+            raise CodecError("a watermark is incomplete")
+        for replica, run, batch in _WATERMARK.iter_unpack(payload[position:]):
+            self.watermarks[replica] = Watermark(run, batch)
         self.witnesses = [
             (each[_U64.size :], int.from_bytes(each[: _U64.size], "little")) for each in listed
         ]

@@ -26,8 +26,7 @@ def parse_time(text: str, *, needs_zone: bool = False) -> int:
     time where no time zone is set, which would be read as UTC.
     """
     text = text.strip()
-    ago_s = 0.0 if text == "now" else sum_of_amounts_s(text.removesuffix("ago"))
-    if ago_s is not None:
+    if (ago_s := seconds_ago(text)) is not None:
         return max(0, int(1000 * (time.time() - min(ago_s, DURATION_S_MAX))))
     text = re.sub(r"(^| )(\d:\d\d)", r"\g<1>0\2", text)
     if re.match(r"\d\d:", text):
@@ -49,6 +48,12 @@ def parse_time(text: str, *, needs_zone: bool = False) -> int:
         how = "occurs twice" if first.replace(tzinfo=None) == typed else "was skipped"
         raise ValueError(f"'{first}' or '{second}', because that local time {how}")
     return (first - _EPOCH) // timedelta(milliseconds=1)
+
+
+def seconds_ago(text: str) -> float | None:
+    """Returns how long ago a time such as 10m or "now" is, or None if `text` is no such time."""
+    text = text.strip()
+    return 0.0 if text == "now" else sum_of_amounts_s(text.removesuffix("ago"))
 
 
 def parse_end_time(text: str, *, needs_zone: bool = False) -> int:

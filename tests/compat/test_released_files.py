@@ -10,10 +10,15 @@ import pytest
 
 from kvstore.cluster.ids import group_of
 from kvstore.codec.routing import partition_for
+from kvstore.datatools.archive.store import DirectoryStore
+from kvstore.datatools.archive.tail import Tail
+from kvstore.datatools.archive.timeline import Timeline
 from kvstore.server.node.clocks_file import load_clocks
 from kvstore.server.node.outdated.files import is_left_behind, read_watermarks
 from kvstore.system.real import SystemFileSystem
 from tests.compat.released import V0_16, Release, for_releases_since
+from tests.conftest import Command
+from tests.datatools.archive.conftest import state_at
 
 FILES = SystemFileSystem()
 
@@ -52,3 +57,16 @@ def test_a_node_that_a_release_has_left_behind_is_recognized(
 ) -> None:
     logs = _log_folders(release, "left_behind", tmp_path)
     assert [is_left_behind(FILES, str(log)) for log in logs] == [True, False, False]
+
+
+def test_a_continuous_backup_with_watermarks_and_an_index_of_users_opens_whole(
+    command: Command, tmp_path: Path
+) -> None:
+    with tarfile.open(Path(__file__).with_name("unreleased") / "archive.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    folder = tmp_path / "archive"
+    assert command("restore", str(folder), "--check").code == 0
+    assert state_at(folder, None, tmp_path / "state") == {b"archived": b"step 2"}
+    assert len(Tail.load(Timeline(DirectoryStore(folder))).position.watermarks) == 1
+    max(folder.glob("users/*.users")).unlink()
+    assert command("restore", str(folder), "--check").code == 1

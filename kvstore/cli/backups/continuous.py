@@ -14,7 +14,7 @@ from kvstore.datatools.archive.names import format_time
 from kvstore.datatools.archive.reading import check_files, check_newest_files
 from kvstore.datatools.archive.store import Store
 from kvstore.datatools.archive.timeline import Gap, Period, Timeline
-from kvstore.datatools.archive.users import check_users
+from kvstore.datatools.archive.users import check_users, list_users
 from kvstore.errors import ConfigurationError
 
 _SIZED_FILES_MAX: Final = 10_000
@@ -41,6 +41,8 @@ def list_times(options: Options, store: Store, *, check_all: bool) -> int:
             break
     if check_all:
         check_users(timeline)
+    else:
+        list_users(timeline)  # reports the missing files
     _print_spans(options, spans)
     for problem in timeline.problems.values():
         print_message(problem)

@@ -19,6 +19,14 @@ from kvstore.datatools.history.past import Past
 from kvstore.datatools.history.selection import Selection
 from kvstore.local.state import archive_of, local_command
 
+_SWITCHES: Final = (
+    "--skip-changed",
+    "--in-batches",
+    "--delete-expiring",
+    "--revive",
+    "--dry-run",
+    "--yes",
+)
 _LATEST_CHANGES_MAX: Final = 5
 _LATEST_MS: Final = 3_600_000
 
@@ -43,11 +51,16 @@ def restore_command(args: Namespace, past: Past, at_ms: int, prefix: bytes) -> s
     return f"kvstore restore --replace {source}{prefix_option(prefix)}{connection_options(args)}"
 
 
-def undo_command(args: Namespace, since_ms: int) -> str:
-    """Returns the typed undo, but for the changes from `since_ms` up to the present."""
+def undo_command(args: Namespace, since_ms: int, until_ms: int | None = None, *more: str) -> str:
+    """Returns the typed undo, but for the changes from `since_ms` up to `until_ms`, or else up to
+    the present, which excludes --in-batches. `more` are the switches to add."""
     options = f" --since '{format_time(since_ms)}'"
-    for name in ("skip_changed", "in_batches", "delete_expiring", "dry_run", "yes"):
-        options += f" --{name.replace('_', '-')}" * getattr(args, name)
+    if until_ms is not None:
+        options += f" --until '{format_time(until_ms)}'"
+    for switch in _SWITCHES:
+        is_wanted = switch in more or getattr(args, switch[2:].replace("-", "_"))
+        if is_wanted and (until_ms is not None or switch != "--in-batches"):
+            options += f" {switch}"
     if args.backup:
         options += f" --backup {shlex.quote(args.backup)}"
     options += connection_options(args)

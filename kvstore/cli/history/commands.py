@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 
 from kvstore.cli.options import Options
-from kvstore.cli.parser import Parser, argument_bytes, integer, point_in_time
+from kvstore.cli.parser import Parser, TypedTime, argument_bytes, integer, point_in_time
 
 
 def add_history(parser: Parser) -> None:
@@ -57,28 +57,21 @@ def add_history(parser: Parser) -> None:
 def add_undo(parser: Parser) -> None:
     """Take back the changes of a span of time, and keep later writes.
 
-    The command needs a continuous backup, such as that of kvstore local up --backup. Find the times
-    with kvstore history: given as --since and --until, they select exactly those changes. Without
-    --until, ALL changes of the keys since then are taken back.
+    Each key gets back its old value and its old expiry time. A key that was new, or would have
+    expired by now, is deleted. The command shows its plan, asks, and commits one transaction.
 
-    The command shows its plan, asks, and commits one transaction. If it is interrupted, run it
-    again. Each key gets back its old value and its old expiry time. A key that was new, or would
-    have expired by now, is deleted. Locks and pub/sub messages are skipped.
+    It needs a running continuous backup, such as that of kvstore local up --backup. Copy --since
+    and --until from kvstore history. Without --until, ALL changes since then are taken back. If the
+    command is interrupted, repeat it with the same two times, which it prints unless you gave them.
 
     When in doubt, undo leaves a key as it is, and the last line says "partly undone". A key with a
     TTL is deleted only with --delete-expiring. A key keeps its current TTL if an application may
-    have renewed it. Otherwise, if any key to undo was written again later, nothing is changed, and
-    the exit code is 6.
+    have renewed it. Otherwise, if any key to undo was written again later, nothing is changed
+    without --skip-changed. And if the backup has missed writes that may have deleted a key again,
+    nothing is changed without --revive.
 
-    Beside an application that keeps writing the keys, a large undo may never commit. Then give
-    --skip-changed --in-batches. Readers see a half-undone state while such an undo runs.
-
-    The plan warns if it may undo writes from outside the given times, and if changes come just
-    before or after them.
-
-    If the backup was stopped during the mistake, start it first. The keys of Redis database 0 are
-    under redis/0/. For large Redis collections, and for more than one transaction can hold, use
-    kvstore restore --replace.
+    If an application keeps writing the keys, a large undo may never commit. Then give --until,
+    --skip-changed and --in-batches.
 
     examples:
       kvstore undo config/db --since 14:02
@@ -87,27 +80,26 @@ def add_undo(parser: Parser) -> None:
       kvstore undo --prefix imported/ --since 10m --delete-expiring
       docker compose exec backup kvstore undo config/db --since 10m
 
-    The plan goes to standard error. The last line says "undone", "partly undone" or "perhaps partly
-    undone" with the numbers of keys, or that nothing was undone. The exit code is 2 for a time that
-    the backup does not cover, and 5 if only kvstore restore --replace can help.
+    The plan goes to standard error. If all keys are already back, the undo succeeds and changes
+    nothing.
 
-    The backup records the cluster's state once a second, in a mark. If you type a time yourself,
-    the undo starts at the last mark before --since, and ends at the last mark before --until. It
-    also includes a mark that follows within 1.5 s, in two cases: if --since is at most 1.5 s before
-    --until, or if selected keys without a TTL changed in the 1.5 s before --until. Otherwise the
-    changes of that mark stay, and the plan names the --until that includes them. The plan warns of
-    writes from before --since only if their mark follows within 10 s. So if the backup has a longer
-    --interval, use the times from kvstore history.
+    exit codes:
+      2  the backup does not cover a time
+      4  --in-batches has stopped after some keys were back
+      5  only kvstore restore --replace can help, as for a large Redis collection
+      6  the undo needs --skip-changed or --revive, or keys keep changing
 
-    A renewed TTL counts as a later write, but an expiry does not. If all keys are already back, as
-    in a second run, the undo succeeds and changes nothing. An undo obeys read-only prefixes. If an
-    error ends --in-batches after some keys are back, the command says how many, and exits with code
-    4.
+    Locks and pub/sub messages are skipped. A renewed TTL counts as a later write, but an expiry
+    does not. The keys of Redis database 0 are under redis/0/.
 
-    Three kinds of later deletes leave no trace in the backup, so the undo brings their keys back.
-    The first is the delete of an absent key. The second is a delete between the same two marks as
-    the key's expiry. The third is a put followed by a delete, either during the undo's commit or in
-    a gap after which the backup needed a new base.
+    The backup records one state a second, so a time that you type is rounded down to such a state.
+    If the keys were still changing, --until is rounded up instead, by at most 1.5 s. The plan warns
+    if it may undo writes from outside the given times. If the last bad writes may have stayed, the
+    last line says "perhaps partly undone".
+
+    Three kinds of later deletes leave no trace, so the undo brings their keys back: the delete of
+    an absent key, a delete in the same second as the key's expiry, and a put followed by a delete
+    during the undo's commit.
 
     JSON: {"restored", "deleted", "unchanged", "changed_later", "left_to_expire",
     "left_with_longer_ttl", "dry_run", "skipped_keys"}.
@@ -118,8 +110,10 @@ def add_undo(parser: Parser) -> None:
     parser.option("--until TIME", "When the mistake ended. [default: now]", _end_time)
     text = "Leave keys that were written again later. This can undo a part of a transaction."
     parser.switch("--skip-changed", text)
-    text = "Commit a few hundred keys at a time, which is not atomic. Needs --skip-changed."
+    text = "Commit a few hundred keys at a time, not atomically. Needs --skip-changed and --until."
     parser.switch("--in-batches", text)
+    text = "Bring back absent keys even if the backup has missed writes that may have deleted them."
+    parser.switch("--revive", text)
     parser.switch("--delete-expiring", "Also delete keys that have a TTL, even sessions in use.")
     parser.switch("--dry-run", "Only show the plan.")
     parser.switch("--yes", "Do not ask.")
@@ -142,10 +136,10 @@ def _add_keys(parser: Parser) -> None:
     add_backup_option(parser)
 
 
-def _end_time(text: str) -> int:
+def _end_time(text: str) -> TypedTime:
     from kvstore.parsing.times import parse_end_time  # noqa: PLC0415 - not for --help
 
-    return parse_end_time(text, needs_zone=True)
+    return TypedTime.of(parse_end_time(text, needs_zone=True), text)
 
 
 def _history(options: Options, args: Namespace) -> int:

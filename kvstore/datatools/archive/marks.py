@@ -7,7 +7,7 @@ from itertools import starmap
 from operator import sub
 from typing import BinaryIO
 
-from kvstore.backup.increment_file import IncrementWriter, KeyChange, StoredMark, Witnesses
+from kvstore.backup.increment_file import IncrementReader, IncrementWriter, KeyChange, StoredMark
 from kvstore.client.admin.following.increments import Entry, Mark
 from kvstore.client.admin.following.positions import Position, Witness
 from kvstore.codec.record import encode_record
@@ -28,14 +28,16 @@ async def write_increment(file: BinaryIO, mark: Mark, time_ms: int, follows: str
     async with aclosing(mark.changes()) as batches:
         async for entries in batches:
             writer.add(_change_of(entry, stored) for entry in entries)
-    writer.finish([(each.key, each.revision) for each in mark.position.witnesses])
+    position = mark.position
+    writer.finish([(each.key, each.revision) for each in position.witnesses], position.watermarks)
     return stored
 
 
-def position_of(mark: StoredMark, witnesses: Witnesses) -> Position:
-    """Returns the position from which the increment after `mark` starts."""
+def position_after(reader: IncrementReader) -> Position:
+    """Returns the position from which the next increment starts. `reader` has read its file."""
+    mark, witnesses = reader.mark, tuple(starmap(Witness, reader.witnesses))
     revisions = dict(enumerate(mark.revisions))
-    return Position(mark.cluster_id, mark.recovery, revisions, tuple(starmap(Witness, witnesses)))
+    return Position(mark.cluster_id, mark.recovery, revisions, witnesses, reader.watermarks)
 
 
 def time_between(start: StoredMark, end: StoredMark) -> int:

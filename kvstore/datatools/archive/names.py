@@ -4,6 +4,7 @@
 bases/MARK-FIRST-CHAIN-TIME-BYTES.backup
 increments/THOUSANDS/NUMBER-WRITER-TIME-BYTES[-CAUSE-TIME].increment
 users/MARK-WRITER-TIME.users, or .gap
+users.json
 ```
 """
 
@@ -19,6 +20,7 @@ from typing import Final, NamedTuple
 BASES: Final = "bases"
 INCREMENTS: Final = "increments"
 USERS: Final = "users"
+USERS_INDEX: Final = "users.json"
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
@@ -51,6 +53,11 @@ class Cause(StrEnum):
     def explanation(self) -> str:
         """The cause in words."""
         return _EXPLANATIONS[self]
+
+    @property
+    def is_loss(self) -> bool:
+        """Whether the cluster may have lost writes that the earlier marks have."""
+        return self in (Cause.RECOVERY, Cause.ROLLBACK)
 
 
 _EXPLANATIONS: Final = {

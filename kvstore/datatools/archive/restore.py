@@ -35,6 +35,10 @@ Advance = Callable[[int, int], None]
 _CLOCK_SLACK_S: Final = 1.0
 
 
+class OtherContents(InvalidArgument):
+    """The cluster has a key or a value that is not in the backup."""
+
+
 def check_backup(
     path: Path, advance: Advance, settings: ClusterSettings | None = None, prefix: bytes = b""
 ) -> tuple[BackupReader, ContentsChecksum]:
@@ -118,7 +122,7 @@ async def is_origin_in_use(client: AsyncClient, header: BackupHeader) -> bool:
 async def chunks_present(
     client: AsyncClient, path: Path, advance: Advance, age: BackupAge | None = None
 ) -> frozenset[bytes]:
-    """Returns the first key of each chunk that the cluster already has. Raises InvalidArgument if
+    """Returns the first key of each chunk that the cluster already has. Raises OtherContents if
     the cluster has a key or a value that is not in the file."""
     complete: list[bytes] = []
     found = seen = 0
@@ -128,7 +132,7 @@ async def chunks_present(
             present = await client.get_many([row.key for row in rows])
             for row in rows:
                 if present.get(row.key, row.value) != row.value:
-                    raise InvalidArgument(
+                    raise OtherContents(
                         f"key {shortened(row.key)} has another value in the cluster than in {path}"
                     )
             absent = [row for row in rows if row.key not in present]
@@ -142,7 +146,7 @@ async def chunks_present(
             advance(reader.position_bytes, seen)
     cluster_keys = await count_keys(client, expected=found)
     if cluster_keys > found:  # fewer keys are fine: some may have expired meanwhile
-        raise InvalidArgument(
+        raise OtherContents(
             f"the cluster has {counted(cluster_keys, 'keys')}, and {found} of them are in"
             f" {path}: it holds more than an earlier restore of this file has left"
         )

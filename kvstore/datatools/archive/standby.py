@@ -1,15 +1,22 @@
-"""What the mirror states in a standby's backup mean for the restore of one prefix."""
+"""What the mirror states in a standby's backup mean for a restore."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing
+from pathlib import Path
 from typing import Final
 
+import xxhash
+
+from kvstore import AsyncClient
 from kvstore.backup.increment_file import KeyChange
-from kvstore.codec.record import encode_record
+from kvstore.backup.reader import BackupReader
+from kvstore.codec.record import encode_record, record_value
 from kvstore.codec.text import to_cell
-from kvstore.datatools.archive.table import BackupTable
-from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.archive.table import BackupTable, backup_table
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, is_gateway_state
+from kvstore.datatools.bulk.writer import BATCH_KEYS
 from kvstore.datatools.mirror.state import MirrorState, decode_state
 from kvstore.datatools.mirror.stored_increment import stored_batches
 from kvstore.errors import CorruptionError, InvalidArgument
@@ -25,6 +32,9 @@ class SavedStandby:
         self._prefix = prefix
         self._states: dict[bytes, MirrorState] = {}
         """By mirrored prefix."""
+
+    def __bool__(self) -> bool:
+        return bool(self._states)
 
     def add_state(self, key: bytes, value: bytes) -> None:
         """Takes a state key of the backup."""
@@ -66,3 +76,60 @@ class SavedStandby:
             for mirrored, state in self._states.items()
             if mirrored.startswith(self._prefix) or self._prefix.startswith(mirrored)
         }
+
+
+async def rewind_standby(client: AsyncClient, path: Path) -> bool:
+    """Deletes what an earlier restore of a standby's backup has written after the rows of `path`,
+    when it finished the mirror's increment. A restore can then be resumed.
+
+    Returns False, and changes nothing, if the backup is of no standby, or if the cluster differs
+    from it in any other way.
+    """
+    standby = SavedStandby(b"")
+    with backup_table() as table, backup_table() as written, BackupReader.open(path) as reader:
+        for chunk in reader.chunks():
+            table.add(chunk)
+            for key, record in chunk:
+                if key.endswith(STATE_KEY_SUFFIX):
+                    standby.add_state(key, record_value(record))
+        if not standby:
+            return False
+        changes = standby.increments(table)
+        written.add((_write_id(key, record_value(new)), new) for key, new in changes if new)
+        async with aclosing(_other_values(client, table)) as found:
+            async for key, value in found:
+                state = decode_state(value) if key.endswith(STATE_KEY_SUFFIX) else None
+                if not (state.is_promoting if state else written.get(_write_id(key, value))):
+                    return False
+        async with aclosing(_other_values(client, table)) as found:
+            async for batch in _batched_keys(found):
+                await client.delete_many(batch)
+    return True
+
+
+async def _other_values(
+    client: AsyncClient, table: BackupTable
+) -> AsyncGenerator[tuple[bytes, bytes]]:
+    """Yields the keys and values of the cluster that `table` does not have."""
+    async with aclosing(table.pairs(client, b"")) as pairs:
+        async for key, saved, current in pairs:
+            if (
+                current
+                and not is_gateway_state(key)
+                and not (saved and saved.value == current.value)
+            ):
+                yield key, current.value
+
+
+async def _batched_keys(rows: AsyncGenerator[tuple[bytes, bytes]]) -> AsyncGenerator[list[bytes]]:
+    batch: list[bytes] = []
+    async for key, _value in rows:
+        batch.append(key)
+        if len(batch) == BATCH_KEYS:
+            yield batch
+            batch = []
+    yield batch
+
+
+def _write_id(key: bytes, value: bytes) -> bytes:
+    return key + xxhash.xxh3_128_digest(value)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final, Self
@@ -11,9 +12,10 @@ from kvstore.backup.reader import BackupReader
 from kvstore.client.admin.following.positions import Position
 from kvstore.datatools.archive import names
 from kvstore.datatools.archive.head import BASES_MAX, Head
-from kvstore.datatools.archive.marks import position_of
+from kvstore.datatools.archive.marks import position_after
 from kvstore.datatools.archive.names import Base, Cause, Increment, Interruption
 from kvstore.datatools.archive.reading import (
+    SAMPLE_FILES_MAX,
     DamagedFile,
     check_newest_files,
     open_file,
@@ -40,7 +42,8 @@ class Tail:
     mark: StoredMark | None = None
     """The mark of `increment`; None if it is unreadable."""
     position: Position | None = None
-    """Where the next increment starts; None if it begins a new chain."""
+    """Where the next increment starts, unless it begins a new chain. Even then, the position shows
+    whether the cluster has lost writes."""
     confirmed_ms: int = 0
     """The last time at which that mark was known to be the cluster's state."""
     chain: int = 0
@@ -82,10 +85,11 @@ class Tail:
             try:
                 reader = verify_increment(timeline.store, tail.increment)
                 tail.mark, tail.broken_by = reader.mark, None
-                tail.position = position_of(reader.mark, reader.witnesses)
+                tail.position = position_after(reader)
             except DamagedFile as problem:
                 timeline.report(problem.name, str(problem))
                 tail.broken_by = Cause.DAMAGE
+                tail.position = _last_readable_position(timeline, tail.increment.number)
         check_newest_files(timeline)
         tail.is_restorable = tail.broken_by is None and reaches_newest_mark(timeline)
         return tail
@@ -125,8 +129,10 @@ class Tail:
         return self.broken_by is None and now_ms < self.latest_ms - CLOCK_STEP_MS_MAX
 
     def break_chain(self, cause: Cause) -> None:
-        """Makes the next mark begin a new chain."""
-        self.broken_by, self.position, self.is_restorable = self.broken_by or cause, None, False
+        """Makes the next mark begin a new chain. A loss takes precedence over any other cause."""
+        self.broken_by, self.is_restorable = self.broken_by or cause, False
+        if cause.is_loss:
+            self.broken_by, self.position = cause, None
 
     def next_time_ms(self, now_ms: int) -> int:
         """Returns the time for a mark that was taken before `now_ms`. Times ascend in a chain."""
@@ -187,6 +193,14 @@ def unprotected_since_ms(timeline: Timeline) -> int:
     ends = [each.end_ms for each in timeline.spans(timeline.bases[-1:]) if isinstance(each, Period)]
     oldest = next(timeline.increments(), None)
     return max(ends, default=oldest.time_ms if oldest else 0)
+
+
+def _last_readable_position(timeline: Timeline, number: int) -> Position | None:
+    """Returns the position after the newest intact increment, if one is close to `number`."""
+    for each in reversed(list(timeline.increments(max(0, number - SAMPLE_FILES_MAX)))):
+        with suppress(DamagedFile):
+            return position_after(verify_increment(timeline.store, each))
+    return None
 
 
 def _cluster_id(timeline: Timeline) -> str:

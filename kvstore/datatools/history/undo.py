@@ -56,6 +56,14 @@ class CannotUndo(InvalidArgument):
         """A prefix that such a restore must include."""
 
 
+class MayRevive(ConditionFailed):
+    """An undo would bring back absent `keys`, which may have been put and deleted again unseen."""
+
+    def __init__(self, keys: Sequence[bytes]) -> None:
+        super().__init__("some later writes are unknown, and may have deleted keys again")
+        self.absent_keys = keys
+
+
 @unique
 class Effect(StrEnum):
     """What an undo does to a key."""
@@ -94,9 +102,10 @@ class Undo:
         *,
         delete_expiring: bool = False,
         in_batches: bool = False,
+        revive: bool = False,
     ) -> None:
         """With `delete_expiring`, keys are deleted even if they have a TTL. With `in_batches`, call
-        `commit_in_batches` instead of `commit`."""
+        `commit_in_batches` instead of `commit`. With `revive`, nothing raises MayRevive."""
         self.window = window
         self.has_later_writes = False
         """Whether any key was written after the window, even one that is no conflict."""
@@ -104,6 +113,7 @@ class Undo:
         self._selection = selection
         self._delete_expiring = delete_expiring
         self._in_batches = in_batches
+        self._revive = revive
         self._first_mark, self._last_mark = map(past.mark_of, window)
         self._newest_mark = newest = read_mark(past.timeline.store, past.newest) or self._last_mark
         age_ms = max(0, time.time_ns() // 1_000_000 - newest.time_ms)
@@ -113,11 +123,6 @@ class Undo:
         """The keys to take back. To save memory, `after` has no value."""
         self._renewed: list[Step] = []
         """Keys that only got a longer TTL in the window; at most LARGE_KEYS_MAX."""
-
-    @property
-    def knows_later_writes(self) -> bool:
-        """Whether a key that was put and deleted again after the window would have been noticed."""
-        return self._later.is_complete
 
     @property
     def old_records(self) -> dict[bytes, Record | None]:
@@ -148,6 +153,13 @@ class Undo:
         await self._later.read_cluster(client)
         return await self._compare(client, self._mistakes, self._new_plan(), advance)
 
+    def require_no_revival(self, plan: Plan) -> None:
+        """Raises MayRevive if `plan` restores an absent key whose later writes are unknown."""
+        if self._revive or self._later.is_complete:
+            return
+        if absent := [step.key for step in plan[Effect.RESTORE] if not step.revision]:
+            raise MayRevive(absent)
+
     async def commit(self, client: AsyncClient, plan: Plan, *, skip_changed: bool) -> Plan:
         """Carries out `plan` in one transaction, and returns what was done.
 
@@ -163,6 +175,7 @@ class Undo:
                 break
             if not (steps := plan[Effect.RESTORE] + plan[Effect.DELETE]):
                 return plan
+            self.require_no_revival(plan)
             try:
                 with suppress(ConditionFailed):
                     await client.run(partial(self._write, steps))
@@ -170,8 +183,8 @@ class Undo:
             except InvalidArgument as problem:
                 raise CannotUndo(str(problem)) from problem
         raise ConditionFailed(
-            "keys were written again during the undo, so nothing was changed. Stop their writers"
-            " and run it again, or give --skip-changed --in-batches, which is not atomic"
+            "keys were written again during the undo, so nothing was changed. Stop their writers,"
+            " and run it again"
         )
 
     async def commit_in_batches(self, client: AsyncClient, advance: Callable[[int], None]) -> Plan:
@@ -191,6 +204,7 @@ class Undo:
         for _ in range(len(batch) + _ATTEMPTS_MAX):
             await self._later.read_cluster(client)
             plan = await self._compare(client, batch, {effect: [] for effect in Effect})
+            self.require_no_revival(plan)
             with suppress(ConditionFailed):
                 if steps := plan[Effect.RESTORE] + plan[Effect.DELETE]:
                     await client.run(partial(self._write, steps))

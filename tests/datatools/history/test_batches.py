@@ -1,6 +1,7 @@
 """`undo --in-batches` finishes beside writers, keeps their writes, and can be resumed."""
 
 import re
+import shlex
 
 import pytest
 
@@ -66,13 +67,12 @@ def test_an_interrupted_run_says_how_far_it_came_and_how_to_finish(
 
     model = empty_model
     before_each_commit(model, fail_second_batch)
-    first = undo(mistake_ms, None, *IN_BATCHES)
+    first = undo(mistake_ms, mistake_ms, *IN_BATCHES)
     assert (first.code, "at least 10 of 30 keys are back" in first.err) == (code, True)
-    in_plan, at_end = re.findall("with --since '(.*)' --until '(.*)'", first.err)
-    assert in_plan == at_end
+    ((since, until),) = re.findall("with --since '(.*)' --until '(.*)'", first.err)
     model.before_commit = None
     model.put(b"15", b"later")
-    second = undo(None, None, f"--since={in_plan[0]}", f"--until={in_plan[1]}", *IN_BATCHES)
+    second = undo(None, None, f"--since={since}", f"--until={until}", *IN_BATCHES)
     assert second.out == b"partly undone: 19 restored, 10 unchanged, 1 changed later\n"
     assert model.values() == dict.fromkeys(KEYS, b"good") | {b"15": b"later"}
 
@@ -81,6 +81,27 @@ def test_large_values_make_small_batches(empty_model, undo, mistake_ms, monkeypa
     monkeypatch.setattr(undo_module, "_BATCH_BYTES_MAX", 2 * len("good"))
     assert undo(mistake_ms, mistake_ms, *IN_BATCHES).out == b"undone: 30 restored\n"
     assert empty_model.commits == 15
+
+
+@pytest.mark.parametrize("until", [[], ["--until=now"], ["--until=0s ago"]])
+def test_batches_need_an_end_that_stays_the_same_in_a_second_run(
+    empty_model, command, undo, mistake_ms, until
+):
+    refused = undo(mistake_ms, None, *until, *IN_BATCHES)
+    assert (refused.code, empty_model.commits) == (2, 0)
+    suggested = shlex.split(refused.err.rpartition(": kvstore ")[2])
+    assert command(*suggested).out == b"undone: 30 restored\n"
+    empty_model.put(b"15", b"later")
+    empty_model.mark()
+    assert (command(*suggested).code, empty_model.values()[b"15"]) == (0, b"later")
+
+
+def test_the_plan_has_the_command_for_a_run_after_a_kill(empty_model, command, undo, mistake_ms):
+    again = re.search("interrupted, run: kvstore (.*)", undo(mistake_ms).err)[1]
+    empty_model.put(b"15", b"later")
+    empty_model.mark()
+    command(*shlex.split(again))
+    assert empty_model.values() == dict.fromkeys(KEYS, b"good") | {b"15": b"later"}
 
 
 def test_batches_need_skip_changed(empty_model, undo, mistake_ms):

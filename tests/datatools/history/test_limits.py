@@ -9,7 +9,8 @@ from kvstore.datatools.history import undo as undo_module
 def test_an_undo_is_one_transaction_or_has_batches_of_256_keys(model, undo, options, commits):
     for number in range(2 * 256 - 1):
         model.put(b"new/%d" % number, b"1")
-    assert undo(model.mark(), None, *options).code == 0
+    at = model.mark()
+    assert undo(at, at, *options).code == 0
     assert (model.commits, model.data.keys()) == (commits, {b"a", b"b"})
 
 

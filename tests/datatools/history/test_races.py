@@ -39,8 +39,9 @@ def test_a_write_just_before_the_commit_stays(empty_model, undo, mistake_ms, key
 
 @pytest.mark.parametrize("error", [HistoryGone, PermissionDenied])
 @pytest.mark.parametrize("is_during_question", [False, True])
-def test_an_undo_that_cannot_see_the_later_writes_says_so(
-    empty_model, undo, answer, mistake_ms, monkeypatch, error, is_during_question
+@pytest.mark.parametrize("options", [[], ["--skip-changed", "--in-batches"]])
+def test_an_undo_that_cannot_see_the_later_writes_is_refused(
+    empty_model, undo, answer, mistake_ms, monkeypatch, error, is_during_question, options
 ):
     async def refuse(_stream, _since):
         raise error("no events")
@@ -55,13 +56,13 @@ def test_an_undo_that_cannot_see_the_later_writes_says_so(
         answer("yes\n", write_unseen)
     else:
         write_unseen()
-    finished = undo(mistake_ms, mistake_ms, yes=not is_during_question)
-    assert finished.err.count("a key that was put and deleted again") == 1
+    finished = undo(mistake_ms, mistake_ms, *options, yes=not is_during_question)
+    assert (finished.code, empty_model.commits, "--revive" in finished.err) == (6, 0, True)
 
 
-def test_an_undo_that_has_seen_all_later_writes_does_not_warn(undo, mistake_ms):
+def test_an_undo_that_has_seen_all_later_writes_needs_no_consent(undo, mistake_ms):
     finished = undo(mistake_ms, mistake_ms)
-    assert (finished.code, "put and deleted again" in finished.err) == (0, False)
+    assert (finished.code, "--revive" in finished.err) == (0, False)
 
 
 def test_a_key_that_was_put_and_deleted_after_a_gap_stays_deleted(empty_model, undo, mistake_ms):
@@ -87,7 +88,7 @@ def test_later_writes_in_a_lost_increment_are_not_passed_over_in_silence(
         lost.unlink()
     else:
         lost.write_bytes(bytes(lost.stat().st_size))
-    assert "put and deleted again" in undo(mistake_ms, mistake_ms).err
+    assert ("--revive" in undo(mistake_ms, mistake_ms).err, empty_model.commits) == (True, 0)
 
 
 @pytest.mark.parametrize("is_in_backup", [False, True])

@@ -1,5 +1,6 @@
 """What `kvstore undo` takes back, what it leaves, and what it says about that."""
 
+import shlex
 from collections import Counter
 
 import pytest
@@ -77,12 +78,23 @@ def test_a_key_that_was_put_and_deleted_again_stays_deleted(model, undo, answer,
     assert (undo(at, at, yes=False).code, model.commits) == (6, 0)
 
 
-def test_a_gap_after_the_window_is_pointed_out(model, undo):
+def test_a_gap_after_the_window_revives_a_key_only_with_consent(model, undo, command):
     model.delete(b"a")
     at = model.mark()
     model.mark(Cause.HISTORY)
     model.base()
-    assert ("missed some later writes" in undo(at, at).err, model.values()) == (True, GOOD)
+    refused = undo(at, at, "--skip-changed")
+    assert (refused.code, model.commits, "bring back 1 key (a)" in refused.err) == (6, 0, True)
+    suggested = shlex.split(refused.err.rpartition(": kvstore ")[2])
+    assert (command(*suggested).code, model.values()) == (0, GOOD)
+    assert undo(at, at).out == b"undone: 2 unchanged\n"
+
+
+def test_a_gap_after_the_window_does_not_stop_the_undo_of_keys_that_exist(model, undo):
+    at = model.mark()
+    model.mark(Cause.HISTORY)
+    model.base()
+    assert (undo(at, at).code, model.values()) == (0, GOOD)
 
 
 @pytest.mark.parametrize(("text", "code"), [("\n", 1), ("", 1), ("no\n", 1), ("yes\n", 0)])

@@ -41,8 +41,9 @@ from kvstore.client.admin.following.positions import (
     SourceWentBack,
     Witness,
 )
-from kvstore.client.admin.following.source_logs import require_same_logs
+from kvstore.client.admin.following.source_logs import have_restarted, require_same_logs
 from kvstore.client.async_reader import AsyncReader
+from kvstore.client.dispatch.cluster_view import ClusterView
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.rights import fetch_rights
 from kvstore.client.scan.range_ops import all_or_first_error
@@ -53,6 +54,7 @@ from kvstore.client.values import value_of
 from kvstore.client.watch.poll import BEGIN_AGAIN
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.watermarks import Watermark
 from kvstore.codec.record import Record, decode_record
 from kvstore.errors import HistoryGone, HistoryRolledBack, Unavailable
 
@@ -165,6 +167,9 @@ class Increments:
         """The changes of the keys for which `ignores` returns True are part of no increment."""
         self.position: Position
         """The position from which the next increment starts."""
+        self.restarts = 0
+        """Counts the restarts of the cluster, each of which may have lost writes that followed the
+        position of that time. A snapshot from before one may have such writes."""
         self._client = client
         self._core = client._core
         self._prefix = prefix
@@ -181,7 +186,7 @@ class Increments:
             # Nobody notes the changes of an ignored key, so each would look like a rollback.
             witnesses = tuple(each for each in since.witnesses if not self._ignores(each.key))
             self.position = replace(since, witnesses=witnesses)
-            await self._require_same_history()
+            await self._require_reached(self.position)
             await self._changed.start(since.revisions)
 
     async def restart(self, since: Position | None = None) -> None:
@@ -209,20 +214,28 @@ class Increments:
     async def require_own_cluster(self) -> None:
         """Raises ClusterReplaced if earlier calls have met only another cluster. Those calls raise
         Unavailable, as in an outage."""
-        dispatcher, _deadline_s = await self._core.begin(None)
-        dispatcher.cluster.require_own_cluster()
+        (await self._cluster_view()).require_own_cluster()
 
     async def wait_for_change(self) -> None:
         """Waits until the next mark is known to have changes, or to raise an error."""
         await self._changed.wait_for_change()
 
-    async def has_changes(self) -> bool:
+    async def require_same_history(self, since: Position) -> None:
+        """Raises SourceWentBack if the cluster has lost writes from before `since`. Needs no
+        `start`, and none of the cluster's past changes."""
+        await self._require_reached(since)
+        await self._current_watermarks(await self._cluster_view(), since)
+
+    async def has_changes(self, *, checks_logs: bool = False) -> bool:
         """Returns whether a key has changed since `position`. Pauses no writes.
 
         If none has, `position` advances to the present, so that the history reaches back to it.
+        Only with `checks_logs` does that rule out a rollback whose revisions were used again.
         """
         if not self._changed:
             revisions = await self._changed.current_revisions()
+            if checks_logs:
+                await self._require_same_logs(await self._cluster_view())
             await self._catch_up(revisions)
             if not self._changed:
                 self.position = replace(self.position, revisions=revisions)
@@ -237,7 +250,7 @@ class Increments:
         views = await take_snapshot(self._core, None)
         try:
             on_snapshot()
-            await self._require_same_logs(views)
+            await self._require_same_logs(views.dispatcher.cluster)
             mark = Mark(self._core, views, self._prefix, self.position, self._changed)
             await self._catch_up(mark.revisions)
             found = await all_or_first_error(mark.read(e.key) for e in self.position.witnesses)
@@ -252,28 +265,41 @@ class Increments:
         self.position = mark.position
         self._changed.forget(mark.revisions)
 
-    async def _require_same_logs(self, views: SnapshotViews) -> None:
-        try:
-            watermarks = await require_same_logs(views.dispatcher.cluster, self.position.watermarks)
-        except SourceWentBack, Unavailable:  # all logs begin anew at a recovery
-            self.position.require_same_cluster(await self._cluster_map())
-            raise
+    async def _require_same_logs(self, cluster: ClusterView) -> None:
+        watermarks = await self._current_watermarks(cluster, self.position)
+        if have_restarted(cluster.map, self.position.watermarks, watermarks):
+            # The watch was ahead of the watermarks, and would skip revisions that are used again.
+            self.restarts += 1
+            await self._changed.start(self.position.revisions)
         self.position = replace(self.position, watermarks=watermarks)
+
+    async def _current_watermarks(
+        self, cluster: ClusterView, since: Position
+    ) -> dict[int, Watermark]:
+        try:
+            return await require_same_logs(cluster, since.watermarks)
+        except SourceWentBack, Unavailable:  # all logs begin anew at a recovery
+            since.require_same_cluster(await self._cluster_map())
+            raise
 
     async def _catch_up(self, revisions: Mapping[int, int]) -> None:
         self.position.require_reached(revisions)
         try:
             await self._changed.catch_up(revisions)
         except HistoryGone as problem:
-            await self._require_same_history()
+            await self._require_reached(self.position)
             reason = str(problem).removesuffix(BEGIN_AGAIN)
             if isinstance(problem, HistoryRolledBack):  # new writes may have hidden that by now
                 raise SourceWentBack(f"the source was rolled back: {reason}") from None
             raise HistoryGone(reason) from None
 
-    async def _require_same_history(self) -> None:
-        self.position.require_same_cluster(await self._cluster_map())
-        self.position.require_reached(await self._changed.current_revisions())
+    async def _require_reached(self, since: Position) -> None:
+        since.require_same_cluster(await self._cluster_map())
+        since.require_reached(await self._changed.current_revisions())
+
+    async def _cluster_view(self) -> ClusterView:
+        dispatcher, _deadline_s = await self._core.begin(None)
+        return dispatcher.cluster
 
     async def _cluster_map(self) -> ClusterMap:
         dispatcher, _deadline_s = await self._core.begin_with_fresh_map(None)

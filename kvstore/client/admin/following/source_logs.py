@@ -64,6 +64,16 @@ async def require_same_logs(
     raise Unavailable(f"{names} started with older data, and too few other nodes have responded")
 
 
+def have_restarted(
+    cluster: ClusterMap, before: Mapping[int, Watermark], after: Mapping[int, Watermark]
+) -> bool:
+    """Returns whether most replicas of a partition may have restarted between two results of
+    `require_same_logs`. If so, they may have lost what they wrote after the first."""
+    runs = {replica: each.run for replica, each in before.items()}
+    restarted = [replica for replica, each in after.items() if runs.get(replica) != each.run]
+    return bool(before) and any(_majorities(cluster, restarted))
+
+
 def _majorities(cluster: ClusterMap, replicas: Collection[int]) -> Iterator[bool]:
     """Yields for each partition whether `replicas` include most of its replicas."""
     for each in cluster.partitions:
