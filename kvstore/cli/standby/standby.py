@@ -79,7 +79,7 @@ def add_mirror(parser: Parser) -> None:
     """
     _add_target(parser)
     parser.switch("--read-only", "Make the target refuse the writes of other clients. [default]")
-    parser.switch("--writable", "Do not make the target read-only. Others' writes may be lost.")
+    parser.switch("--writable", "Let others write to the target. Their writes may be lost.")
     parser.switch("--verify", "Compare both clusters, and change nothing.")
     parser.option("--wait TIME", "How long --verify waits for the mirror.", duration(or_zero=True))
     parser.option("--interval TIME", "How often to print the lag.", duration())
@@ -112,7 +112,7 @@ def add_promote(parser: Parser) -> None:
     finishes the last change, as a promotion does.
 
     JSON: {"source", "complete_until", "cursor"}. The time is null if the copy is incomplete, or if
-    other clients have changed it.
+    other clients have changed it. All three are null if the cluster was promoted already.
     """
     parser.prefix_option("The prefix that was mirrored, or is read-only.")
     parser.switch("--force", "Make the keys writable, even if incomplete or live elsewhere.")

@@ -12,7 +12,7 @@ from contextlib import aclosing, closing, suppress
 from kvstore import AsyncClient, HistoryGone
 from kvstore.client.admin.following.changed_keys import ChangedKeys
 from kvstore.client.admin.following.positions import Position, SourceWentBack
-from kvstore.client.admin.read_only import change_read_only
+from kvstore.client.admin.read_only import ReadOnlyPrefix, change_read_only, read_only_prefixes
 from kvstore.datatools.bulk.pairs import difference
 from kvstore.datatools.bulk.rows import Update, is_state_key
 from kvstore.datatools.bulk.special_keys import is_gateway_key
@@ -34,19 +34,31 @@ class Guard:
     async def protect(self) -> None:
         """Makes the target's prefix read-only, unless programs have already moved there."""
         target, prefix = self._target, self._target.prefix
-
-        async def check() -> None:
-            await target.require_claim()
-            await require_no_other_owner(target.client, prefix)
-
         await self.require_no_stray_write()
         await target.save(target.state.changed(may_be_read_only=True))
         with label_errors("source"):
             endpoints = ",".join(each.address for each in (await self._source.cluster_map()).nodes)
         reason = f"until `kvstore promote`, this cluster is a standby of {endpoints}"
         with label_errors("target"):
-            await change_read_only(target.client, Role.STANDBY.entry(prefix, reason), check)
+            await change_read_only(
+                target.client, Role.STANDBY.entry(prefix, reason), self._require_sole_owner
+            )
         await target.save((await self.checked(target.state)).changed(is_protected=True))
+
+    async def unprotect(self) -> None:
+        """Lifts the read-only state that an earlier mirror or a switchover has left."""
+        target, prefix = self._target, self._target.prefix
+        if target.state.is_protected:  # first, so that every later mirror looks for stray writes
+            await target.save((await self.checked(target.state)).changed(is_protected=False))
+        with label_errors("target"):
+            if any(each.owner == target.key for each in await read_only_prefixes(target.client)):
+                await change_read_only(
+                    target.client, ReadOnlyPrefix(prefix), self._require_sole_owner, lift=True
+                )
+
+    async def _require_sole_owner(self) -> None:
+        await self._target.require_claim()
+        await require_no_other_owner(self._target.client, self._target.prefix)
 
     async def checked(self, state: MirrorState, updates: Sequence[Update] = ()) -> MirrorState:
         """Returns the `state` to save before `updates` are sent, or with them. Raises Diverged."""

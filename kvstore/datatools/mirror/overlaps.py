@@ -7,13 +7,14 @@ after the promotion of another prefix that shares its keys.
 from __future__ import annotations
 
 import secrets
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 
-from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
+from kvstore import AsyncClient, InvalidArgument, Record
 from kvstore.client.admin.read_only import read_only_prefixes
 from kvstore.codec.text import prefix_option
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror.ownership import overlapping
+from kvstore.datatools.mirror.sides import states_around
 from kvstore.datatools.mirror.state import MirrorState, decode_state
 from kvstore.datatools.mirror.stored_increment import StoredIncrement
 from kvstore.datatools.mirror.target import MirrorTarget
@@ -21,20 +22,15 @@ from kvstore.datatools.mirror.target import MirrorTarget
 
 async def require_no_wider_mirror(client: AsyncClient, prefix: bytes) -> None:
     """Raises InvalidArgument if the cluster is a standby for a shorter prefix than `prefix`."""
-    rights = await client._own_rights()
-    for length in range(len(prefix)):
-        if not rights.may_read(prefix[:length] + STATE_KEY_SUFFIX):
-            continue
-        with suppress(PermissionDenied):
-            value = await client.get(prefix[:length] + STATE_KEY_SUFFIX)
-            if value is not None and (state := decode_state(value)) is not None:
-                keys = f"the prefix {prefix[:length]!r}" if length else "all keys"
-                scope = prefix_option(prefix[:length]) or " --all"
-                raise InvalidArgument(
-                    f"it is a standby of cluster {state.source} for {keys}, and not only for"
-                    f" {prefix!r}: check --prefix, or end that mirroring with"
-                    f" `kvstore promote{scope}`"
-                )
+    for key, value in (await states_around(client, prefix)).items():
+        wider = key.removesuffix(STATE_KEY_SUFFIX)
+        if wider != prefix and (state := decode_state(value)) is not None:
+            keys = f"the prefix {wider!r}" if wider else "all keys"
+            raise InvalidArgument(
+                f"it is a standby of cluster {state.source} for {keys}, and not only for"
+                f" {prefix!r}: check --prefix, or end that mirroring with"
+                f" `kvstore promote{prefix_option(wider) or ' --all'}`"
+            )
 
 
 async def require_no_other_owner(client: AsyncClient, prefix: bytes) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Container
+from collections.abc import Callable, Container
 from contextlib import aclosing, closing, suppress
 from typing import Final
 
@@ -75,10 +75,12 @@ async def promote(
     force: bool = False,
     refuse_older_tokens: bool = True,
     require_decision: Check | None = None,
+    before_release: Callable[[MirrorState], None] = lambda _state: None,
 ) -> MirrorState:
     """Ends the mirroring of `prefix` into the cluster, which then has the last complete mark.
 
     Returns the mirror's last state, whose `strays` name keys that other clients have changed.
+    `before_release` gets it before it is deleted, after which no repetition could tell of it.
 
     Raises InvalidArgument, and changes nothing, if the cluster is no standby. Without `force`, it
     also does so if the standby has no mark, may have half a restore, or if a switchover has moved
@@ -98,6 +100,8 @@ async def promote(
         strays = set() if require_decision else await _find_strays(target, warn)
         await _finish_increment(target, force=force, spared=strays)
         await _end_mirroring(target, warn, refuse_older_tokens=refuse_older_tokens)
+        before_release(target.state)
+        await target.release()
     except ResourceExhausted as problem:
         if require_decision is None:
             if force:
@@ -120,7 +124,7 @@ async def _allow_deletes(client: AsyncClient, prefix: bytes, problem: Exception)
 
 
 async def _end_mirroring(target: MirrorTarget, warn: Warn, *, refuse_older_tokens: bool) -> None:
-    """Raises the revisions of a claimed standby, lets programs write, and deletes its state."""
+    """Raises the revisions of a claimed standby, lets programs write, and records that."""
     client, position = target.client, target.state.position
     highest = 0 if position is None else max(position.revisions.values(), default=0)
     if refuse_older_tokens and await has_other_keys(client, target.prefix):
@@ -139,7 +143,6 @@ async def _end_mirroring(target: MirrorTarget, warn: Warn, *, refuse_older_token
     await record_promotion(client, target.prefix, target.state.source)
     if target.state.users is not None and not target.prefix:
         await record_users(client, target.state.source, target.state.users)
-    await target.release()
 
 
 async def _find_strays(target: MirrorTarget, warn: Warn) -> set[bytes]:

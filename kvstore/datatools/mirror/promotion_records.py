@@ -2,7 +2,7 @@
 
 A promotion leaves a fence that is named after the prefix and the source, and whose token holds the
 time. Unlike a key, a fence shows in no scan, and outlasts the delete of all keys. Each shorter
-prefix gets a fence of another name, which says that some of its keys were promoted.
+prefix that the user may write gets another fence, which says that some of its keys were promoted.
 
 If each of two clusters has a record of its promotion from the other, the later record tells a
 failback from a copy in the wrong direction. Further fences keep what the mirror knew of the users,
@@ -12,9 +12,12 @@ so that a failback neither revives a removed user nor brings along the standby's
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import math
 import time
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 from kvstore import AsyncClient, Fence, Fenced, PermissionDenied, ReadOnly
@@ -22,12 +25,16 @@ from kvstore.client.admin.following.user_changes import FollowedUsers
 from kvstore.client.admin.read_only import ReadOnlyPrefix, survey_read_only
 from kvstore.client.outcomes import gather_all
 from kvstore.cluster.errors import SWITCHOVER
+from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror.ownership import DECIDING, Role, overlapping
 from kvstore.datatools.mirror.sides import Warn, absent_keys
 from kvstore.datatools.mirror.state import decode_state
 
 MOVE_CHECK_S: Final = 5.0
+ANY_SOURCE: Final = "any"
+"""Stands for the id of the source, in the record of a prefix's latest promotion."""
+_CALLS_AT_ONCE: Final = 256
 _NO_PROMOTION: Final = 1 << 62
 """A token above all revisions. A promotion's token exceeds it by the Unix time in milliseconds."""
 _ABSENT: Final = STATE_KEY_SUFFIX + b"/0"
@@ -35,7 +42,10 @@ _ABSENT: Final = STATE_KEY_SUFFIX + b"/0"
 
 
 def _fence(prefix: bytes, source_id: str, time_ms: int = 0) -> Fence:
-    return Fence(b"%b.kvstore-promoted/%b" % (prefix, source_id.encode()), _NO_PROMOTION + time_ms)
+    name = b".kvstore-promoted/" + source_id.encode()
+    if len(prefix) + len(name) > KEY_BYTES_MAX:
+        name = b".kvstore-p/" + hashlib.sha256(name).hexdigest()[:16].encode()
+    return Fence(prefix + name, _NO_PROMOTION + time_ms)
 
 
 def _part_fence(prefix: bytes, source_id: str, time_ms: int = 0) -> Fence:
@@ -46,6 +56,14 @@ def _user_fence(source_id: str, kind: str, digest: bytes, time_ms: int = 0) -> F
     return _fence(b"", f"{source_id}/{kind}/{digest.hex()}", time_ms)
 
 
+async def _in_batches[T](calls: Iterable[Awaitable[T]]) -> list[T]:
+    """Runs `calls` a few at a time: a long prefix or many users need thousands."""
+    results: list[T] = []
+    for some in batched(calls, _CALLS_AT_ONCE, strict=False):
+        results += await gather_all(some)
+    return results
+
+
 async def record_promotion(client: AsyncClient, prefix: bytes, source_id: str) -> None:
     """Records in all partitions that `prefix` no longer follows the cluster `source_id`."""
 
@@ -54,11 +72,11 @@ async def record_promotion(client: AsyncClient, prefix: bytes, source_id: str) -
             await client.delete(key, fence=fence)
 
     now_ms, keys = time.time_ns() // 1_000_000, await absent_keys(client, prefix)
-    await gather_all(show(key, _fence(prefix, source_id, now_ms)) for key in keys)
-    await gather_all(
-        show(keys[0], _part_fence(prefix[:length], source_id, now_ms))
-        for length in range(len(prefix))
-    )
+    await _in_batches(show(key, _fence(prefix, source_id, now_ms)) for key in keys)
+    rights = await client._own_rights()
+    parts = (_part_fence(prefix[:length], source_id, now_ms) for length in range(len(prefix)))
+    await _in_batches(show(keys[0], each) for each in parts if rights.writes.has(each.lock))
+    await show(keys[0], _fence(prefix, ANY_SOURCE, now_ms))
 
 
 async def record_users(client: AsyncClient, source_id: str, users: FollowedUsers) -> None:
@@ -66,7 +84,7 @@ async def record_users(client: AsyncClient, source_id: str, users: FollowedUsers
     promoted_ms = await promotion_ms(client, b"", source_id) or 0
     kinds = {"shared": users.shared, "own": users.only_in_target}
     with suppress(Fenced, ReadOnly):  # as in record_promotion
-        await gather_all(
+        await _in_batches(
             client.delete(_ABSENT, fence=_user_fence(source_id, kind, digest, promoted_ms))
             for kind, digests in kinds.items()
             for digest in digests
@@ -79,7 +97,7 @@ async def recall_users(client: AsyncClient, source_id: str, digests: list[bytes]
 
     async def recorded(kind: str) -> tuple[bytes, ...]:
         fences = [_user_fence(source_id, kind, digest) for digest in digests]
-        times_ms = await gather_all(_recorded_ms(client, _ABSENT, each) for each in fences)
+        times_ms = await _in_batches(_recorded_ms(client, _ABSENT, each) for each in fences)
         return tuple(d for d, at in zip(digests, times_ms, strict=True) if at == promoted_ms)
 
     if not (digests and (promoted_ms := await promotion_ms(client, b"", source_id))):
@@ -122,7 +140,7 @@ async def promotion_ms(client: AsyncClient, prefix: bytes, source_id: str) -> in
         return await _recorded_ms(client, key, fence)
 
     rights = await client._own_rights()
-    times_ms = [await ask(length) for length in range(len(prefix) + 1)]
+    times_ms = await _in_batches(map(ask, range(len(prefix) + 1)))
     return max((each for each in times_ms if each is not None), default=None)
 
 

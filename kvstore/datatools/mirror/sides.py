@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing, contextmanager, suppress
 from datetime import UTC, datetime
 from itertools import count
 from typing import Final, Literal
 
-from kvstore import AsyncClient, InvalidArgument, KVStoreError, Receipt
+from kvstore import AsyncClient, InvalidArgument, KVStoreError, PermissionDenied, Receipt
 from kvstore.codec.routing import partition_for
 from kvstore.datatools.bulk.pairs import Stream
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
@@ -81,6 +81,25 @@ async def absent_keys(client: AsyncClient, prefix: bytes) -> list[bytes]:
             left.remove(partition)
             keys.append(key)
     return keys
+
+
+async def require_room_after(client: AsyncClient, prefix: bytes, name_bytes: int) -> None:
+    """Raises InvalidArgument unless keys and fences can have `name_bytes` after `prefix`."""
+    limit = (await client.cluster_map()).settings.key_bytes_max - name_bytes
+    if len(prefix) > limit:
+        raise InvalidArgument(
+            f"the prefix has {len(prefix)} bytes, and this command's own keys allow only {limit}:"
+            " give a shorter --prefix"
+        )
+
+
+async def states_around(client: AsyncClient, prefix: bytes) -> dict[bytes, bytes]:
+    """Returns the values of the readable state keys of `prefix` and of all shorter prefixes."""
+    keys = (prefix[:length] + STATE_KEY_SUFFIX for length in range(len(prefix) + 1))
+    with suppress(PermissionDenied):
+        rights = await client._own_rights()
+        return await client.get_many(key for key in keys if rights.may_read(key))
+    return {}
 
 
 async def require_distinct(source: AsyncClient, target: AsyncClient) -> tuple[str, str]:

@@ -24,7 +24,7 @@ from kvstore.codec.byteslist import (
     encode_list,
     encode_optional_list,
 )
-from kvstore.datatools.bulk.rows import Row, Update
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, Row, Update
 from kvstore.datatools.bulk.ttls import BackupAge
 from kvstore.datatools.bulk.writer import BATCH_KEYS, in_batches
 from kvstore.datatools.mirror.sides import add_label, label_errors
@@ -33,6 +33,8 @@ from kvstore.datatools.mirror.target import MirrorTarget
 from kvstore.errors import CorruptionError
 
 CHUNK_BYTES: Final = 256 << 10
+CHUNK_KEY_BYTES: Final = len(STATE_KEY_SUFFIX) + 14
+"""The length of a chunk's key after the prefix. No name that a mirror needs is longer."""
 _CHUNKS_AT_ONCE: Final = 16
 _KEPT_CHUNKS_MAX: Final = 256
 _LENGTH: Final = struct.Struct("<I")

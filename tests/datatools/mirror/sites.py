@@ -135,7 +135,12 @@ class Sites:
         return self.result(self.kv.start(job))
 
     def mirror(
-        self, prefix: bytes = b"", *, back: bool = False, read_only: bool = False, **options: bool
+        self,
+        prefix: bytes = b"",
+        *,
+        back: bool = False,
+        read_only: bool | None = None,
+        **options: bool,
     ) -> Process:
         """Starts a mirror from A to B, or `back`."""
         process = self.process()

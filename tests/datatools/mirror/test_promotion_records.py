@@ -41,6 +41,12 @@ def test_a_promotion_covers_longer_prefixes_and_is_unknown_to_who_may_not_write(
     assert not ask(promotion_records.has_promoted_part, READER, b"")
 
 
+def test_a_user_with_rights_for_only_its_prefix_records_a_promotion(programs):
+    tenant = programs[TENANT]
+    tenant.run(promotion_records.record_promotion(tenant.kv, b"b/", "c1"))
+    assert tenant.run(promotion_records.promotion_ms(tenant.kv, b"b/", "c1"))
+
+
 @pytest.mark.parametrize("other", [b"a", b"c"])
 def test_other_keys_are_found_on_either_side_of_a_prefix(programs, other):
     def has_other_keys(role, within=b""):
