@@ -166,6 +166,7 @@ def test_a_bare_on_or_off_which_yaml_reads_as_a_boolean_is_accepted() -> None:
     [
         ({}, False),
         ({"tls": {"secretName": "certs"}}, False),
+        ({"settings": {"auth": None}}, False),
         ({"extraEnv": [{"name": "OTEL_AUTH", "value": "auth"}]}, False),
         ({"tls": {"secretName": "certs"}, "auth": {"enabled": True}}, True),
         ({"settings": {"auth": False}}, True),
@@ -189,6 +190,11 @@ def test_a_new_release_needs_logins_or_the_choice_to_have_none(
 def test_rejoin_does_not_keep_a_pod_out_that_scaling_has_removed(values: dict[str, object]) -> None:
     settings = settings_of(render(values), "kvstore-3")
     assert (settings.rejoin, settings.join_again) == (True, True)
+
+
+def test_a_null_removes_auth_off_from_reused_values() -> None:
+    logins = {"tls": {"secretName": "certs"}, "auth": {"enabled": True}}
+    assert settings_of(render(logins | {"settings": {"auth": None}}), "kvstore-0").auth == "on"
 
 
 def notes_for(values: Mapping[str, object]) -> str:

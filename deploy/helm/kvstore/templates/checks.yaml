@@ -34,7 +34,8 @@
 {{- $key := $setting | replace "-" "_" | lower -}}
 {{- /* Nodes keep requiring logins if auth.enabled is merely left out, so only this turns them off. */ -}}
 {{- $endsLogins := and (eq $setting "auth") (has (toString $value) (list "off" "false")) (not $.Values.auth.enabled) -}}
-{{- if and (hasKey $instead $key) (not $endsLogins) -}}
+{{- /* Helm keeps a null, which is the only way to remove a setting from reused values. */ -}}
+{{- if and (hasKey $instead $key) (not $endsLogins) (not (kindIs "invalid" $value)) -}}
 {{- fail (printf "the chart sets settings.%s itself: remove it, and use the value %s instead" $setting (get $instead $key)) -}}
 {{- else if has $key (list "node_id" "listen" "advertise" "join" "auto_join" "data_dir" "metrics_listen") -}}
 {{- fail (printf "the chart sets settings.%s itself: remove it" $setting) -}}
