@@ -176,7 +176,9 @@ def roll_back_unevenly(drill: Drill, *, writer: str | None) -> None:
             shell.run(f"put late write {site.flags}")
         elif writer == "gateway":
             before = _revisions(drill)
-            block_until(lambda: _revisions(drill) != before, "a renewal", within_s=TIMEOUT_S)
+            # The gateway may have noticed the rollback, and closed the subscriber's connection.
+            forgotten.enter_context(gateway.redis.pubsub()).subscribe("idle")
+            block_until(lambda: _revisions(drill) != before, "it writes", within_s=TIMEOUT_S)
         site.cluster.start(newest, wait=False)
         plan = _recover_with_choice(drill, {"client": "older", "gateway": "newer"}.get(writer))
     drill.excuse_outdated_nodes()
