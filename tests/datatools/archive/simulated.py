@@ -75,6 +75,7 @@ class World:
 
     def roll_back(self, volumes) -> None:
         crash(self.sites.a)
+        self.sites.wait(0.5)  # no message of the old processes reaches the new ones
         for node, (files, engine) in volumes.items():
             node.files, node.engine = files.copy(), engine.after_crash()
         start(self.sites.a)
