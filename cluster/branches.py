@@ -120,7 +120,6 @@ class Branches:
         return _is_rolled_back(self._nodes[one], self._nodes[other])
 
     def _choose(self, group: GroupId, keep: Branch) -> Choice:
-        """Enforces invariant M4 of docs/internals/protocols.md."""
         holders = self._holders[group]
         dropped: set[ReplicaId] = set()
         saved: set[ReplicaId] = set()
@@ -212,6 +211,10 @@ def _rolled_back_branch(
 
 
 def _fork(older: Sequence[Survivor], newer: Survivor, group: GroupId, latest: ClusterMap) -> _Fork:
+    """Returns where the logs of `group` fork, and which of them clients have written since.
+
+    Enforces invariant M4 of docs/internals/protocols.md.
+    """
     ids, point = frozenset([each.node.replica for each in older]), _fork_point(older, newer, group)
     if group == META_GROUP:
         epoch = max([each.history.access_epoch for each in older])

@@ -62,7 +62,7 @@ def _recover(drill: Drill, what: str) -> None:
 
 
 def _stop_services(drill: Drill) -> None:
-    """Follows the first step of both runbooks. In odd seeds, the operator forgets the backup."""
+    """Follows the first step of both runbooks. In odd seeds, the backup keeps running."""
     drill.app.stop()
     drill.stop_mirror()
     if drill.seed % 2 == 0:

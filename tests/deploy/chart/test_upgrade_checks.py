@@ -147,10 +147,14 @@ def test_with_logins_there_is_a_policy_only_on_request(last_of):
     assert "7010" not in json.dumps(policy)
 
 
-@pytest.mark.parametrize("values", [LOGINS, AUTH_OFF | TRUSTED])
+@pytest.mark.parametrize("values", [LOGINS, AUTH_OFF])
 def test_a_load_balancer_needs_logins_or_consent(last_of, values):
     services = of_kind(last_of(values | BALANCED), "Service")
     assert "LoadBalancer" in [each["spec"].get("type") for each in services]
+
+
+def test_a_release_without_logins_is_opened_for_the_network_that_it_names(last_of):
+    assert of_kind(last_of(AUTH_OFF, AUTH_OFF | TRUSTED | BALANCED), "Service")
 
 
 def test_a_release_that_has_a_load_balancer_keeps_it_without_new_values(last_of):
