@@ -217,9 +217,11 @@ def _fork(older: Sequence[Survivor], newer: Survivor, group: GroupId, latest: Cl
     """
     ids, point = frozenset([each.node.replica for each in older]), _fork_point(older, newer, group)
     if group == META_GROUP:
-        epoch = max([each.history.access_epoch for each in older])
-        shared = min(epoch, newer.history.access_epoch) if point is _UNKNOWN else point.revision
-        written = epoch > shared, newer.history.access_epoch > shared
+        own = max([each.history for each in older], key=lambda each: each.access_epoch)
+        if point is _UNKNOWN:
+            written = (own.access != newer.history.access, own.access != newer.history.access)
+        else:
+            written = own.access_epoch > point.revision, newer.history.access_epoch > point.revision
     else:
         is_written = any(each.copies[group].written_run > _seen_run(each, newer) for each in older)
         written = is_written, _has_writes_after(newer.copies[group], point)
@@ -234,8 +236,8 @@ def _decided(
 
     A repeated run must stay with that branch, which some nodes may already serve.
     """
-    if _recovery_index(newer) == latest.recovery_index:
-        return None
+    if not 0 < newer.history.frozen_since <= latest.recovery_index:
+        return None  # the last recovery has not frozen this fork
     chosen = () if group == META_GROUP else latest.replicas_of(partition_of(group))
     for each in older:
         if each.node.replica in chosen or _recovery_index(each) == latest.recovery_index:
@@ -244,18 +246,23 @@ def _decided(
 
 
 def _seen_run(node: Survivor, witness: Survivor) -> int:
-    """Returns the last run of `node` that `witness` has seen, or 0."""
-    seen = witness.history.watermarks.get(node.node.replica)
-    return 0 if seen is None else seen.run
+    """Returns the last run of `node` that `witness` has seen, which precedes all runs since the
+    rollback. Returns 0 if there is none, or if the node's clock was put back too."""
+    seen, runs = witness.history.watermarks.get(node.node.replica), node.history.runs
+    if seen is None or not runs:
+        return 0
+    is_same_log = _recovery_index(node) == _recovery_index(witness)
+    later = LogProgress(runs, 0).writer_of(seen.batch) if is_same_log else runs[-1].id
+    return 0 if 0 < later < seen.run else seen.run
 
 
 def _fork_point(older: Sequence[Survivor], witness: Survivor, group: GroupId) -> LogStart:
     """Returns the latest point of the log of `group` that is known to precede the rollback."""
     points = [_UNKNOWN]
     for node in older:
-        if not _is_rolled_back(node, witness):
-            continue
         seen_run, copy = _seen_run(node, witness), node.copies[group]
+        if not _is_rolled_back(node, witness) or node.history.runs[0].id > seen_run:
+            continue  # the node cannot tell which of its runs was the first after the rollback
         first_run = min([run.id for run in node.history.runs if run.id > seen_run], default=0)
         for start in copy.starts:
             if start.run > first_run:

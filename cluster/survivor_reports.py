@@ -82,6 +82,10 @@ class VolumeHistory:
     """Whether the node has left its groups, because they have gone on with outdated copies."""
     access_epoch: int = 0
     """The number of changes to the users and roles."""
+    access: bytes = b""
+    """The encoded users and roles."""
+    frozen_since: int = 0
+    """The first attempt of the recovery that has frozen the node, or 0."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,6 +36,8 @@ class RecoveryMark:
     """The serialized `ThawRequest`; empty until it has arrived."""
     is_rolled_back: bool = False
     """Whether the recovery was started with `--rolled-back`."""
+    first_attempt: int = 0
+    """The attempt that has frozen the node, if a later one has taken over."""
 
 
 def is_frozen(files: FileSystem, path: str) -> bool:
@@ -54,7 +56,8 @@ def read_recovery_mark(files: FileSystem, path: str) -> RecoveryMark:
     try:
         fields = decode_with_checksum(read_file(files, file_path, _BYTES_MAX))
         plan = base64.b64decode(fields["plan"])
-        return RecoveryMark(fields["attempt"], plan, fields.get("rolled_back", False))
+        is_rolled_back = fields.get("rolled_back", False)
+        return RecoveryMark(fields["attempt"], plan, is_rolled_back, fields.get("first_attempt", 0))
     except (KeyError, DamagedFile) as problem:
         raise CorruptionError(f"{file_path} is damaged: {problem}") from problem
 
@@ -65,6 +68,8 @@ def write_recovery_mark(files: FileSystem, path: str, mark: RecoveryMark) -> Non
     fields: dict[str, object] = {"attempt": mark.attempt, "plan": plan}
     if mark.is_rolled_back:
         fields["rolled_back"] = True
+    if mark.first_attempt:
+        fields["first_attempt"] = mark.first_attempt
     write_file(files, path, RECOVERY_NAME, encode_with_checksum(fields))
 
 

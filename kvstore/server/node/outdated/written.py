@@ -5,12 +5,13 @@ Terms and indexes cannot show it, because the copy uses the same numbers again. 
 either, because expiries raise them.
 
 A write may be applied in a later run than the one that has logged it. Its term tells the two apart,
-because the nodes elect a new leader after a rollback.
+because the nodes elect a new leader after a rollback. A Raft snapshot counts as a write, because it
+may contain one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -50,8 +51,11 @@ class WrittenRuns:
         # A release that did not note the writes may have taken some whenever it has served.
         unknown = LogRuns(written_run=saved.served_run if saved.logs is None else 0)
         known: Mapping[GroupId, LogRuns] = saved.logs or {}
+        self._last_seen: dict[GroupId, int] = {}
+        """The last entry of each log that this node had at its start, or has applied since."""
         for group in logs.groups:
-            runs, term = known.get(group, unknown), logs.log_of(group).last_index_and_term()[1]
+            runs = known.get(group, unknown)
+            self._last_seen[group], term = logs.log_of(group).last_index_and_term()
             if term != runs.term:
                 runs = replace(runs, term=term, term_run=previous_run)
             self.by_group[group] = runs
@@ -71,12 +75,22 @@ class WrittenRuns:
             runs = self.by_group.get(state.group) or LogRuns()
             if self._run and runs.written_run == self._run:
                 continue
+            if self._has_skipped(state, entries):
+                self.by_group[state.group] = replace(runs, written_run=self._run)
+                self.changes += 1
+                continue
             for entry, result in zip(entries, results, strict=False):
                 run = self._run if entry.term > runs.term else runs.term_run
                 if entry.term >= runs.term and run > runs.written_run and _changes(entry, result):
                     runs = self.by_group[state.group] = replace(runs, written_run=run)
                     self.changes += 1
         return applied
+
+    def _has_skipped(self, state: PartitionState, entries: Sequence[Entry]) -> bool:
+        """Returns whether a snapshot has taken `state` past entries before it applied `entries`."""
+        last = self._last_seen.get(state.group, 0)
+        self._last_seen[state.group] = max(last, state.applied_index)
+        return bool(self._run and entries and entries[0].index > last + 1)
 
 
 def _changes(entry: Entry, result: bytes) -> bool:

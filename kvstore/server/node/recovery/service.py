@@ -129,6 +129,7 @@ class RecoveryService:
             incarnation=directory.incarnation,
             address=self.address,
             attempt=self.mark.attempt if self.mark else 0,
+            first_attempt=self._first_attempt,
             rolled_back=self.mark is not None and self.mark.is_rolled_back,
             # Older clients refuse a map with these fields.
             map=encode_map(replace(cluster_map, recoveries=(), gathered_on=""))
@@ -176,7 +177,9 @@ class RecoveryService:
             raise Unavailable("this node is still carrying out an earlier plan")
         # Earlier releases would overlook the mark, so they must refuse the directory.
         directory.record_cluster(BASE_LEVEL, directory.peers)
-        self._write_mark(RecoveryMark(request.attempt, is_rolled_back=request.rolled_back))
+        self._write_mark(
+            RecoveryMark(request.attempt, b"", request.rolled_back, self._first_attempt)
+        )
         return pb.FreezeResponse()
 
     async def set_aside(self, request: pb.SetAsideRequest, context: Context) -> pb.SetAsideResponse:
@@ -209,6 +212,10 @@ class RecoveryService:
             )
             self._write_mark(RecoveryMark(request.attempt, request.SerializeToString()))
         return pb.ThawResponse()
+
+    @property
+    def _first_attempt(self) -> int:
+        return 0 if self.mark is None else self.mark.first_attempt or self.mark.attempt
 
     def _write_mark(self, mark: RecoveryMark) -> None:
         try:
