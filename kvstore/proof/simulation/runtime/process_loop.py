@@ -366,6 +366,7 @@ def _close_coroutine(task: asyncio.Task[Any]) -> None:
     """Closes the task's coroutine, repeatedly if it awaits something while unwinding."""
     coroutine: Any = task.get_coro()
     for _ in range(_CLOSES_MAX):
-        with contextlib.suppress(RuntimeError):
+        # A compiled coroutine may raise the error of the future that it awaits.
+        with contextlib.suppress(Exception):
             coroutine.close()
             return

@@ -103,6 +103,22 @@ def test_a_killed_process_runs_nothing_more_and_its_tasks_end_silently() -> None
     assert seen == []
 
 
+def test_an_error_of_a_dead_process_does_not_fail_the_shutdown() -> None:
+    world = kernel()
+    loop = process(world)
+
+    async def work() -> None:
+        try:
+            await asyncio.sleep(1.0)
+        finally:
+            raise KeyError
+
+    loop.spawn(work())
+    run_for(world, 0.5)
+    world.shut_down()
+    assert world.violation is None
+
+
 def test_a_clock_runs_at_its_rate_and_jumps_ahead() -> None:
     world = kernel()
     fast, slow = process(world, "fast", 1.25), process(world, "slow", 0.8)
