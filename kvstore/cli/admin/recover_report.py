@@ -120,6 +120,12 @@ class RecoveryPrinter:
                     "next: give your programs, the continuous backup and the mirror new tokens"
                     f" with kvstore user token USER{cluster}, and start them after the repair"
                 )
+            if plan.losses:
+                write_line(
+                    "next: to get back writes of the other branch, restore a saved file into a"
+                    " spare cluster, and repeat those that you want. To return to that branch"
+                    f" instead: kvstore restore FILE --replace --all{cluster}"
+                )
             if plan.empty:
                 write_line(
                     "next: before your programs start, refill the empty partitions from a backup"

@@ -46,6 +46,8 @@ def list_times(options: Options, store: Store, *, check_all: bool) -> int:
     _print_spans(options, spans)
     for problem in timeline.problems.values():
         print_message(problem)
+    if timeline.problems and spans and isinstance(spans[-1], Gap):
+        print_message("to protect the present state, restart the backup, which writes a new base")
     return ExitCode.NO if check_all and timeline.problems else ExitCode.DONE
 
 

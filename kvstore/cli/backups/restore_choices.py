@@ -41,22 +41,27 @@ def choose_time(options: Options, args: Namespace) -> int | None:
         return int(args.at)
     with open_store(args.file) as store:
         timeline = Timeline(store)
-        _require_no_loss(args, list(timeline.spans(sized_from=timeline.newest_number)))
+        _require_no_loss(args, timeline)
     return None
 
 
-def _require_no_loss(args: Namespace, spans: list[Period | Gap]) -> None:
+def _require_no_loss(args: Namespace, timeline: Timeline) -> None:
     """Prints the command for the state before each loss.
 
     Only --replace is refused: it erases writes, and after a loss its purpose is to bring back an
     earlier state. Any other restore only adds what the cluster had in the end.
     """
+    spans = list(timeline.spans(sized_from=timeline.newest_number))
     if not spans or not isinstance(newest := spans[-1], Period):
         return  # the newest state cannot be restored, and the refusal says why
     gaps = (each for each in spans if isinstance(each, Gap))
-    losses = [(each.loss, each.start_ms) for each in gaps if each.loss and each.start_ms]
-    for loss, before_ms in losses[-_LOSSES_MAX:]:
-        print_message(f"for the last state before {loss}: {restore_command(args, before_ms)}")
+    losses = [(each, each.start_ms) for each in gaps if each.loss and each.start_ms]
+    for gap, before_ms in losses[-_LOSSES_MAX:]:
+        state = f"the last state before {gap.loss}"
+        if gap.reason in timeline.problems.values():
+            print_message(f"{state} may be lost, because {gap.reason}")
+            state = "the last state that can be restored before that"
+        print_message(f"for {state}: {restore_command(args, before_ms)}")
     if losses and args.replace:
         print_message(f"for the newest state: {restore_command(args, newest.end_ms)}")
         raise ConfigurationError(
@@ -85,5 +90,6 @@ def restore_command(args: Namespace, at_ms: int) -> str:
 
 
 def _command(args: Namespace, at_ms: int | None, options: str) -> str:
-    at = "" if at_ms is None else f" --at '{format_time(at_ms)}'"
-    return f"kvstore restore {path_argument(args.file)}{at}{options}{connection_options(args)}"
+    if at_ms is not None:
+        options = f" --at '{format_time(at_ms)}'{options}"
+    return f"kvstore restore {path_argument(args.file)}{options}{connection_options(args)}"

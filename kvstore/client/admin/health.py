@@ -25,6 +25,7 @@ from kvstore.cluster.errors import (
     NO_INODES,
     OUTDATED_COPY,
     RECOVERED_TWICE,
+    SWITCHOVER,
 )
 from kvstore.cluster.ids import META_GROUP, GroupId, NodeId
 from kvstore.codec.text import counted, prefix_option, to_cell
@@ -280,10 +281,15 @@ def describe_missing_zones(status: ClusterStatus) -> Iterator[str]:
 
 def describe_read_only(entry: ReadOnlyPrefix) -> str:
     """Says which keys are read-only and why, and names the command that lifts the prefix."""
-    force = "" if entry.owner == entry.prefix + b".kvstore-mirror" else " --force"  # a standby
+    state = f"{_keys_of(entry)} are read-only: {entry.reason.removesuffix('.')}"
+    if "kvstore promote" in entry.reason:
+        return state
+    is_moved = SWITCHOVER in entry.reason
+    is_standby = entry.owner == entry.prefix + b".kvstore-mirror" and not is_moved
+    how = ", switch over to this cluster, or else let the two diverge" if is_moved else ""
+    force = "" if is_standby else " --force"
     return (
-        f"{_keys_of(entry)} are read-only: {entry.reason.removesuffix('.')}. To allow writes again:"
-        f" kvstore promote{force}{prefix_option(entry.prefix)}"
+        f"{state}. To allow writes again{how}: kvstore promote{force}{prefix_option(entry.prefix)}"
     )
 
 

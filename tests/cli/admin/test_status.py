@@ -13,6 +13,7 @@ import pytest
 
 from kvstore import AsyncClient
 from kvstore.cli.options import Options
+from kvstore.client.admin.health import describe_read_only
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.errors import REJOINING
 from kvstore.cluster.ids import NodeId
@@ -83,6 +84,18 @@ def test_a_machine_with_a_majority_of_a_partition_gets_a_note_that_passes_the_ch
     assert finished.code == 0
     assert ("share a machine" in text) is is_noted
     assert ("note: n1 and n2 share a machine, whose failure would stop 8 of 16" in text) is is_noted
+
+
+@pytest.mark.parametrize(
+    ("reason", "end"),
+    [
+        ("a standby", "To allow writes again: kvstore promote"),
+        ("a switchover has moved the keys", "let the two diverge: kvstore promote --force"),
+        ("give up with kvstore promote --force", "read-only: give up with kvstore promote --force"),
+    ],
+)
+def test_the_command_that_lifts_a_prefix_fits_its_reason(reason: str, end: str) -> None:
+    assert describe_read_only(ReadOnlyPrefix(b"", b".kvstore-mirror", reason)).endswith(end)
 
 
 @pytest.mark.parametrize("terminal", [False, True])

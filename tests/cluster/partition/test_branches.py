@@ -108,3 +108,13 @@ def test_a_kept_copy_is_saved_if_it_has_a_part_of_a_commit_that_loses():
     witness = replace(witness, copies={**witness.copies, group_of(1): holder})
     (saved,) = plan(older([0], held=[0]), witness, keep=Branch.OLDER).set_aside
     assert (saved.partitions, saved.commits) == ((0, 1), (part,))
+
+
+def test_keeping_the_older_branch_keeps_the_writes_of_volumes_of_two_older_ages():
+    oldest, middle, newest = older([0]), older([1]), newer([0, 1])
+    seen = newest.history.watermarks[OLDER]
+    middle = replace(
+        middle, node=MAP.nodes[1], history=replace(middle.history, watermarks={OLDER: seen})
+    )
+    newest = replace(newest, history=VolumeHistory(watermarks={OLDER: seen, 2: seen}))
+    assert sources(plan(oldest, middle, newest, keep=Branch.OLDER)) == [OLDER, 2]

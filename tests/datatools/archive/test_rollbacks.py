@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from kvstore.backup.increment_file import IncrementWriter
+from kvstore.client.admin.access import UserManager
 from kvstore.datatools.archive.names import USERS_INDEX
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Timeline
@@ -200,6 +201,27 @@ def test_the_missing_start_of_a_chain_may_have_been_a_loss(world):
     refused = world.run("restore", world.archive, "--replace", "--yes")
     assert refused.code == 2
     assert (world.run_suggested(refused.err).code, world.contents()) == (0, BEFORE_LOSS)
+
+
+def test_a_state_before_a_missing_file_is_not_offered_as_the_last_one_before_the_loss(world):
+    lose_a_delete(world)
+    last = max(world.archive.glob("increments/*/*.increment"))
+    back_up_again(world)
+    last.unlink()
+    refused = world.run("restore", world.archive, "--replace", "--yes")
+    assert "before the cluster was rolled back may be lost, because" in refused.err
+    assert "for the last state that can be restored before that: kvstore restore" in refused.err
+
+
+def test_a_rollback_that_many_restarts_have_hidden_gives_no_state_that_never_existed(world):
+    lose_a_delete(world)
+    for number in range(9):
+        world.roll_back(world.copy_volumes())
+        world.sites.wait(3)
+        world.call(lambda kv, name=f"user{number}": UserManager(kv).add(name))
+    back_up_again(world)
+    assert world.run("restore", world.archive, "--endpoints", "b").code == 0
+    assert world.contents("b") == world.contents()
 
 
 def test_an_empty_cluster_gets_the_newest_state_and_the_command_for_the_one_before(world):

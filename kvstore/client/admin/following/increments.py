@@ -163,8 +163,11 @@ class Increments:
         prefix: bytes = b"",
         *,
         ignores: Callable[[bytes], bool] = lambda _key: False,
+        needs_proof: bool = False,
     ) -> None:
-        """The changes of the keys for which `ignores` returns True are part of no increment."""
+        """The changes of the keys for which `ignores` returns True are part of no increment. With
+        `needs_proof`, a rollback that the nodes cannot rule out raises HistoryGone."""
+        self._needs_proof = needs_proof
         self.position: Position
         """The position from which the next increment starts."""
         self.restarts = 0
@@ -266,7 +269,9 @@ class Increments:
         self._changed.forget(mark.revisions)
 
     async def _require_same_logs(self, cluster: ClusterView) -> None:
-        watermarks = await self._current_watermarks(cluster, self.position)
+        watermarks = await self._current_watermarks(
+            cluster, self.position, needs_proof=self._needs_proof
+        )
         if have_restarted(cluster.map, self.position.watermarks, watermarks):
             # The watch was ahead of the watermarks, and would skip revisions that are used again.
             self.restarts += 1
@@ -274,11 +279,11 @@ class Increments:
         self.position = replace(self.position, watermarks=watermarks)
 
     async def _current_watermarks(
-        self, cluster: ClusterView, since: Position
+        self, cluster: ClusterView, since: Position, *, needs_proof: bool = False
     ) -> dict[int, Watermark]:
         try:
-            return await require_same_logs(cluster, since.watermarks)
-        except SourceWentBack, Unavailable:  # all logs begin anew at a recovery
+            return await require_same_logs(cluster, since.watermarks, needs_proof=needs_proof)
+        except SourceWentBack, Unavailable, HistoryGone:  # all logs begin anew at a recovery
             since.require_same_cluster(await self._cluster_map())
             raise
 

@@ -18,7 +18,7 @@ from kvstore.client.dispatch.cluster_view import ClusterView
 from kvstore.client.transport.channel import STATUS
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.watermarks import LogProgress, Run, Verdict, Watermark, compare
-from kvstore.errors import Unavailable
+from kvstore.errors import HistoryGone, Unavailable
 from kvstore.generated.kvstore.v1.admin_pb2 import StatusRequest
 from kvstore.net.http2.connecting import any_succeeds
 from kvstore.net.status import CallFailed
@@ -27,16 +27,18 @@ _STATUS_TIMEOUT_S: Final = 5.0
 
 
 async def require_same_logs(
-    cluster: ClusterView, known: Mapping[int, Watermark]
+    cluster: ClusterView, known: Mapping[int, Watermark], *, needs_proof: bool = False
 ) -> dict[int, Watermark]:
     """Returns the current watermarks by replica id, if the logs still contain those in `known`.
 
     Raises SourceWentBack if most replicas of a partition lack theirs, and Unavailable if some do
-    and too few others respond. Waits for no node beyond the majorities.
+    and too few others respond. Waits for no node beyond the majorities. With `needs_proof`, raises
+    HistoryGone if most replicas have restarted too often to remember who wrote their watermarks.
     """
     cluster_map = cluster.map
     marks = {e.replica: known[e.replica] for e in cluster_map.nodes if e.replica in known}
     current: set[int] = set()
+    forgetful: set[int] = set()
     outdated: dict[int, str] = {}
 
     async def is_decided_by(node: NodeInfo) -> bool:
@@ -51,11 +53,15 @@ async def require_same_logs(
                 outdated[node.replica] = node.node_id
             else:
                 current.add(node.replica)
+                if runs and old and not log.writer_of(old.batch):
+                    forgetful.add(node.replica)
                 if new := log.watermark():
                     marks[node.replica] = new
         return all(_majorities(cluster_map, current))
 
     is_confirmed = await any_succeeds(partial(is_decided_by, each) for each in cluster_map.nodes)
+    if needs_proof and any(_majorities(cluster_map, forgetful)):
+        raise HistoryGone("the nodes have restarted too often to rule out a rollback")
     if is_confirmed or not outdated:
         return {int(replica): mark for replica, mark in marks.items()}
     names = ", ".join(sorted(outdated.values()))
