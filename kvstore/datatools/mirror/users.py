@@ -18,7 +18,7 @@ from kvstore import (
     Unavailable,
 )
 from kvstore.client.admin.access import UserManager
-from kvstore.client.admin.following.revocations import compared_logins, plan_revocations
+from kvstore.client.admin.following.revocations import plan_revocations
 from kvstore.client.admin.following.user_changes import (
     Change,
     FollowedUsers,
@@ -209,8 +209,7 @@ async def _compare(
     """Returns what is now known, and the next changes. At the first look, when nothing is `saved`,
     it asks for the records of earlier promotions."""
     if target.prefix:
-        known = compared_logins(saved or FollowedUsers(), original, present)
-        return known, plan_revocations(known, original, present, link, target.prefix)
+        return plan_revocations(saved or FollowedUsers(), original, present, link, target.prefix)
     if saved is None:
         differing = sorted(entries_of(original).keys() ^ entries_of(present).keys())
         with label_errors("source"):

@@ -24,6 +24,7 @@ from kvstore.datatools.mirror.switchover import Switchover
 from kvstore.generated.kvstore.v1.admin_pb2 import ChangeAccessRequest
 from kvstore.security import access as rules
 from kvstore.security.access import Access, Role, TokenHash
+from kvstore.security.login import cluster_tag
 from kvstore.server.service.admin.access_service import _change_of
 from tests.conftest import Command
 from tests.datatools.mirror.sites import Sites, crash, numbered, start, two_sites
@@ -114,13 +115,22 @@ def test_a_role_loses_each_kind_of_right_as_in_the_source_also_at_the_first_look
     assert followed(FollowedUsers(), source, standby)[1][-1].roles == source.roles
 
 
-def test_a_revoked_token_that_an_earlier_mirror_took_for_the_standbys_own_is_revoked():
-    """Release 0.16.0 did so if the token was revoked before its first look."""
-    token = TokenHash(next(TOKEN_IDS), bytes(32))
+@pytest.mark.parametrize("tag", ["000000", cluster_tag("standby"), cluster_tag("source")])
+def test_a_token_that_an_earlier_mirror_took_for_the_standbys_own_goes_only_by_its_tag(tag):
+    token = TokenHash(next(TOKEN_IDS)[6:] + tag, bytes(32))
     source = Access(2, [], [rules.User("web")])
     standby = Access(1, [], [rules.User("web", (), (token,))])
     known = FollowedUsers((Entry("user", "web").digest,), (Entry("token", "web", token.id).digest,))
-    assert followed(known, source, standby)[1][-1].users == source.users
+    expected = source if tag == cluster_tag("source") else standby
+    assert followed(known, source, standby)[1][-1].users == expected.users
+
+
+def test_a_user_of_the_standby_with_a_token_without_a_tag_outlasts_a_later_namesake():
+    token = TokenHash(next(TOKEN_IDS), bytes(32))
+    known, states = FollowedUsers(), [Access(1, [], [rules.User("ops", (), (token,))])]
+    for source in (Access(1), Access(2, [], [rules.User("ops")]), Access(3)):
+        known, states = followed(known, source, states[-1])
+    assert states[-1].owner_of(token.id) == f"ops.standby-{token.id[:6]}"
 
 
 class Users:
@@ -203,15 +213,15 @@ def test_a_revocation_before_the_first_look_reaches_the_standby(sites, a, b, rev
     assert sites.run(following.compare_users(sites.kv.a, sites.kv.b, prefix)).is_followed
 
 
-def test_a_user_without_a_token_goes_if_only_a_backup_can_have_brought_it(sites, a, b):
+def test_a_user_without_a_sign_of_the_source_stays_and_is_named(sites, a, b):
     for name in ("ada", "bob"):
         a.give(name, READER)
     b.restore_from(a)
     sites.run(b.manager.add("monitor"))
     a.remove("bob")
     warnings = sites.mirror_once().warnings
-    assert b.names == {"ada", "monitor"}
-    assert warnings[0] == "these users are only in the target, and stay there: monitor"
+    assert b.names == {"ada", "bob", "monitor"}
+    assert warnings[0] == "these users are only in the target, and stay there: bob; monitor"
 
 
 def test_a_token_of_the_standby_stays_with_its_user_but_a_grant_there_does_not(sites, a, b):

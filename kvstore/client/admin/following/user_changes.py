@@ -1,12 +1,12 @@
 """Decides which changes give a standby the users and roles of its source. Does no I/O.
 
 The source decides about every name that it has: a role has the source's rights, and a user the
-source's grants and tokens. Only the tokens that were made in the standby stay beside those.
+source's grants and tokens.
 
-A name that the source lacks goes only on evidence that it came from there, because an operator may
-have created it in the standby. The evidence is that a mirror has seen the name in both clusters,
-that the user has a token of the source, as the token's id tells (security/login.py), or that only a
-backup can have brought the user.
+A name or a token that the source lacks goes only on evidence that it came from there, because an
+operator may have created it in the standby. The evidence is that a mirror has seen it in both
+clusters, or that the token, or one of the user's, was made in the source, as its id tells
+(security/login.py).
 
 No change ever gives a login of the source a right that it lacks there. So a plan has only the
 changes that are safe now, and the caller plans again until nothing is left.
@@ -92,32 +92,24 @@ def entries_of(access: Access) -> dict[bytes, Entry]:
 
 
 def at_first_look(recorded: FollowedUsers, source: Access, standby: Access) -> FollowedUsers:
-    """Adds what two clusters show of their past to what their promotions have `recorded`."""
-    # Each name took one change, and so would each grant and token that no backup has brought.
-    other_changes = standby.epoch - len(standby.users) - len(standby.roles)
-    restored = {
-        name for name, e in standby.users.items() if len(e.roles) + len(e.tokens) > other_changes
-    }
-    names = standby.users.keys() & source.users.keys()
-    if names & restored:  # the backup was of the source
-        names |= restored
-    copied = [Entry("user", name).digest for name in names]
+    """Adds the users that both clusters have to what their promotions have `recorded`."""
+    copied = [Entry("user", name).digest for name in standby.users.keys() & source.users.keys()]
     return FollowedUsers((*recorded.shared, *copied), only_in_source=recorded.only_in_source)
 
 
 def compared(known: FollowedUsers, source: Access, standby: Access, link: Link) -> FollowedUsers:
     """Returns what is known once both clusters have been seen with these users."""
     original, present = entries_of(source).keys(), entries_of(standby).keys()
-    before, own_tag = {*known.shared, *known.arriving}, cluster_tag(link.standby_id)
+    before, own = {*known.shared, *known.arriving}, {*known.only_in_target}
     shared = present & (before | original)
     for name, user in standby.users.items():
-        tokens = {_token(user, each).digest: each for each in user.tokens}
         entry = Entry("user", name).digest
-        foreign = {digest for digest, each in tokens.items() if not each.id.endswith(own_tag)}
-        is_copy = entry in before or shared & tokens.keys() or made_in(link.source_id, user)
-        is_namesake = len(foreign) < len(tokens) and (name != link.user or link.token_id)
+        shared.update(_token(user, each).digest for each in made_in(link.source_id, user))
+        is_copy = entry in before or any(_token(user, e).digest in shared for e in user.tokens)
+        own_tokens = user.tokens if entry in own else made_in(link.standby_id, user)
+        is_namesake = own_tokens and (name != link.user or link.token_id)
         if is_copy or (name in source.users and not is_namesake):
-            shared |= {entry, *foreign}
+            shared.add(entry)
         else:
             shared.discard(entry)
     missing = original - present
@@ -182,7 +174,7 @@ class _Plan:
         if self._needs_login_role and self._login_role not in standby.roles_of(link.user):
             reason = "so that the mirror can still log in"
             yield role_change(self._login_role)._replace(reason=reason)
-            yield _grant(link.user, self._login_role.name)._replace(reason=reason)
+            yield grant_change(link.user, self._login_role.name)._replace(reason=reason)
             return
         yield from self._changes_of_rights()
         for name, user in self._users.items():
@@ -207,7 +199,7 @@ class _Plan:
 
     def _move_aside(self, user: User) -> Iterator[Change]:
         """Gives another name to a user of the standby's own, whose name the source now uses."""
-        tokens = made_in(self._link.standby_id, user)
+        tokens = user.tokens
         name = f"{user.name[:48]}.standby-{tokens[0].id[:6]}"
         reason = f"because the source now has a user {user.name}; the standby's own is now {name}"
         if (moved := self._standby.users.get(name)) is None:
@@ -237,7 +229,9 @@ class _Plan:
         if present is None:
             yield _new_user(User(user.name, user.roles, tuple(tokens)))
             return
-        yield from (_grant(user.name, each) for each in user.roles if each not in present.roles)
+        yield from (
+            grant_change(user.name, each) for each in user.roles if each not in present.roles
+        )
         if {*present.roles} <= {*user.roles}:
             yield from (_new_token(user, each) for each in tokens if each not in present.tokens)
 
@@ -307,6 +301,7 @@ def _new_token(user: User, token: TokenHash) -> Change:
     return Change(_token(user, token), pb.ChangeAccessRequest(add_token=new))
 
 
-def _grant(user: str, role: str) -> Change:
+def grant_change(user: str, role: str) -> Change:
+    """Returns the change that grants `role` to `user`."""
     request = pb.ChangeAccessRequest(grant=pb.UserRole(user=user, role=role))
     return Change(Entry("grant", user, role), request)
