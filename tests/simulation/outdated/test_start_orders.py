@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from itertools import combinations, count, permutations
+from itertools import combinations, count, permutations, product
 from random import Random
 
 import pytest
@@ -69,11 +69,12 @@ def can_go_on(case):
 
 CASES = [*every_case(3), *sampled_cases(5, 16), *sampled_cases(6, 16), *sampled_cases(9, 8)]
 SCENES = [
-    (case, ("two ages", "three ages")[(number + turn) % 2], writers)
+    (case, ages, writers)
     for number, case in enumerate(CASES)
-    for turn, writers in enumerate(WRITERS)
-    if can_go_on(case) or turn in (number % 5, (number + 1) % 5)
+    for turn, (ages, writers) in enumerate(product(("two ages", "three ages"), WRITERS))
+    if (can_go_on(case) and ages == "two ages") or turn in (number % 5, 5 + number // 2 % 5)
 ]
+"""All writers where the older volumes can go on together, and a sample of the rest."""
 
 
 def sell(site, name, random):
