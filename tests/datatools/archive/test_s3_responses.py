@@ -139,7 +139,7 @@ async def test_a_backup_restarts_and_deletes_old_files_despite_the_quirks_of_cep
     bucket.tag_form, bucket.wants_content_md5 = "{}", True
     async with recording_into(clusters[0], S3Store(URL)):
         pass
-    lasting = ("head.json", "keep-seconds.txt", "users")
+    lasting = ("head.json", "keep-seconds.txt", "users", "users.json")
     first = {name for name in bucket.objects if name.split("/")[1] not in lasting}
     async with recording_into(clusters[0], S3Store(URL), keep_s=1):
         source.put("after the restart", "1")

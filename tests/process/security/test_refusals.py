@@ -142,7 +142,9 @@ def test_an_undo_obeys_permissions_and_tries_nothing_beyond_them(site: Site, kv:
     assert (refused.code, kv.get_many(keys)) == (5, {}), refused.err
     before = site.refusals()
     kv.put_many({f"elsewhere/{number}": "x" for number in range(20)})  # the backup lacks these
-    assert site.run(undo, narrow).code == 0
+    # This user may not watch the prefix, so the keys may have been put and deleted again unseen.
+    assert (site.run(undo, narrow).code, kv.get_many(keys)) == (6, {})
+    assert site.run(f"{undo} --revive", narrow).code == 0
     assert (kv.count(prefix="undo/"), site.refusals()) == (2, before)
 
 
