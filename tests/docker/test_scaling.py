@@ -23,6 +23,7 @@ def test_scaling_up_adds_a_removed_node_again_even_with_rejoin(compose, tmp_path
     (tmp_path / "docker-compose.override.yml").write_text(json.dumps({"services": {"more": more}}))
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("KVSTORE_IMAGE", IMAGE)
+    monkeypatch.setenv("KVSTORE_NET", "172.28.93")  # another project may have the default
     project = (*compose, "--project-name", NAME)
 
     def call(*words):
