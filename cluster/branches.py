@@ -75,12 +75,11 @@ class Branches:
     def __init__(self, survivors: Sequence[Survivor]) -> None:
         self._nodes = {each.node.replica: each for each in survivors}
         maps = [each.map for each in survivors if each.map is not None]
-        self._latest = max(maps, key=lambda each: each.recovery_index)
-        groups = [META_GROUP, *[group_of(info.partition) for info in self._latest.partitions]]
+        latest = max(maps, key=lambda each: each.recovery_index)
+        groups = [META_GROUP, *[group_of(info.partition) for info in latest.partitions]]
         self._holders = {group: _holders(survivors, group) for group in groups}
         self._forks = {
-            group: list(_forks(holders, group, self._latest))
-            for group, holders in self._holders.items()
+            group: list(_forks(holders, group, latest)) for group, holders in self._holders.items()
         }
         self._written = {
             node
@@ -90,16 +89,16 @@ class Branches:
             for node in fork.older
         }
         """The rolled-back nodes that have gone on with a client's write."""
+        self.choices: Final = {
+            keep: {group: self._choose(group, keep) for group in groups} for keep in Branch
+        }
+        """What becomes of each group's copies if the cluster keeps either branch."""
         self.losses: Final = {
-            keep: tuple([loss for each in self.choose(keep).values() for loss in each.losses])
+            keep: tuple([loss for each in self.choices[keep].values() for loss in each.losses])
             for keep in Branch
         }
         self.without_loss: Final = next((keep for keep in Branch if not self.losses[keep]), None)
         """The branch to keep, or None if both choices lose writes."""
-
-    def choose(self, keep: Branch) -> dict[GroupId, Choice]:
-        """Returns what becomes of each group's copies if the cluster keeps the branch `keep`."""
-        return {group: self._choose(group, keep) for group in self._forks}
 
     def older_among(self, sources: Mapping[PartitionId, ReplicaId]) -> tuple[PartitionId, ...]:
         """Returns the partitions whose source is on an older branch than another one's source."""
