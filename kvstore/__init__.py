@@ -79,6 +79,7 @@ if TYPE_CHECKING:
         ConditionFailed as ConditionFailed,
         CounterOverflow as CounterOverflow,
         DeadlineExceeded as DeadlineExceeded,
+        DiskFull as DiskFull,
         Fenced as Fenced,
         HistoryGone as HistoryGone,
         InvalidArgument as InvalidArgument,
@@ -90,6 +91,8 @@ if TYPE_CHECKING:
         OutcomeUnknown as OutcomeUnknown,
         PermissionDenied as PermissionDenied,
         ReadOnly as ReadOnly,
+        RefusedByProxy as RefusedByProxy,
+        RequestTooLarge as RequestTooLarge,
         ResourceExhausted as ResourceExhausted,
         ScanExpired as ScanExpired,
         SessionExpired as SessionExpired,
@@ -100,6 +103,7 @@ if TYPE_CHECKING:
         UndecodableValue as UndecodableValue,
         UsageWarning as UsageWarning,
         ValueTooLarge as ValueTooLarge,
+        WatchesDisabled as WatchesDisabled,
     )
     from kvstore.local import LocalCluster as LocalCluster
     from kvstore.operations import (
@@ -156,11 +160,11 @@ _EXPORTS_BY_MODULE: Final = {
     "kvstore.codec.locks": "Fence",
     "kvstore.codec.record": "Record",
     "kvstore.errors": "BatchFailed ClientClosed ClusterReplaced ConditionFailed CounterOverflow"
-    " DeadlineExceeded Fenced HistoryGone InvalidArgument KVStoreError LockLost"
+    " DeadlineExceeded DiskFull Fenced HistoryGone InvalidArgument KVStoreError LockLost"
     " LockTimeout NotANumber Outcome OutcomeUnknown PermissionDenied ReadOnly"
-    " ResourceExhausted ScanExpired SessionExpired SnapshotExpired"
+    " RefusedByProxy RequestTooLarge ResourceExhausted ScanExpired SessionExpired SnapshotExpired"
     " TransactionConflict Unauthenticated Unavailable UndecodableValue"
-    " UsageWarning ValueTooLarge",
+    " UsageWarning ValueTooLarge WatchesDisabled",
     "kvstore.local": "LocalCluster",
     "kvstore.operations": "Append Compare Delete DeleteResult Get Increment Put PutResult Touch"
     " TransactionResult",

@@ -77,10 +77,11 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         "All but UsageWarning derive from KVStoreError.",
         (
             *("KVStoreError", "Outcome", "InvalidArgument", "ValueTooLarge", "UndecodableValue"),
-            *("Unavailable", "DeadlineExceeded"),
+            *("Unavailable", "DeadlineExceeded", "WatchesDisabled", "RefusedByProxy"),
             *("OutcomeUnknown", "SessionExpired", "ScanExpired", "HistoryGone", "ClusterReplaced"),
             *("Unauthenticated", "PermissionDenied", "TransactionConflict", "SnapshotExpired"),
-            *("ResourceExhausted", "ConditionFailed", "Fenced", "NotANumber", "ReadOnly"),
+            *("ResourceExhausted", "DiskFull", "RequestTooLarge"),
+            *("ConditionFailed", "Fenced", "NotANumber", "ReadOnly"),
             *("CounterOverflow", "BatchFailed", "LockTimeout", "LockLost", "ClientClosed"),
             "UsageWarning",
         ),

@@ -15,11 +15,13 @@ from kvstore.cluster.errors import RAISE_LIMIT, SHORT_OF_SPACE, TAKES_NO_WRITES
 from kvstore.errors import (
     ClientClosed,
     DeadlineExceeded,
+    DiskFull,
     InvalidArgument,
     KVStoreError,
     Outcome,
     OutcomeUnknown,
     PermissionDenied,
+    RefusedByProxy,
     ResourceExhausted,
     ScanExpired,
     Unauthenticated,
@@ -94,11 +96,18 @@ class AttemptFailure:
             return Unauthenticated(self.detail)
         if self.verdict is RetryVerdict.DENIED:
             return PermissionDenied(self.detail)
+        return self._refusal()
+
+    def _refusal(self) -> KVStoreError:
+        """Returns Unavailable or ResourceExhausted, or a subclass if waiting would not help."""
         if self.verdict is RetryVerdict.REFUSED:
-            return Unavailable(f"{self.detail}; nothing was applied")
-        kind = ResourceExhausted if self.verdict is RetryVerdict.OVERLOADED else Unavailable
-        tried = "" if names_a_full_disk(self.detail) else "tried until the deadline, "
-        return kind(f"{self.detail}; {tried}nothing was applied")
+            refusal = RefusedByProxy if self.request_too_large else Unavailable
+            return refusal(f"{self.detail}; nothing was applied")
+        is_overloaded = self.verdict is RetryVerdict.OVERLOADED
+        if is_overloaded and names_a_full_disk(self.detail):
+            return DiskFull(f"{self.detail}; nothing was applied")
+        kind = ResourceExhausted if is_overloaded else Unavailable
+        return kind(f"{self.detail}; tried until the deadline, nothing was applied")
 
 
 _FINAL: Final = (

@@ -29,10 +29,17 @@ from kvstore.client.watch.subscribers import (
     FeedSubscribers,
     PartitionResponse,
 )
+from kvstore.cluster.errors import WATCHES_DISABLED
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.key_ranges import KeyRange, are_within
-from kvstore.errors import CorruptionError, KVStoreError, PermissionDenied, Unavailable
+from kvstore.errors import (
+    CorruptionError,
+    KVStoreError,
+    PermissionDenied,
+    Unavailable,
+    WatchesDisabled,
+)
 
 WAIT_MS: Final = 4000
 """A node responds after this time even if nothing happened. This reveals a hung node, and keeps the
@@ -43,6 +50,10 @@ INTERVAL_S: Final = 0.004
 batches."""
 HISTORY_READERS_MAX: Final = 8
 """The number of subscribers that may read the history at the same time; the others wait."""
+
+
+def _disabled_error() -> WatchesDisabled:
+    return WatchesDisabled(f"{WATCHES_DISABLED}: start all nodes with a history-s other than 0")
 
 
 class FeedSubscription:
@@ -77,6 +88,8 @@ class FeedSubscription:
         if self.problem is not None:
             raise self.problem
         if not self._started.done():
+            if any(map(self._feed._poller.is_disabled, self.unconfirmed)):  # and a node is down
+                raise _disabled_error()
             raise Unavailable(f"no changes can be watched yet: {self._feed.problem}")
 
     def check_started(self) -> None:
@@ -463,6 +476,8 @@ class Feed:
             elif response.has_history or response.partition not in subscription.unconfirmed:
                 reason, is_rolled_back = response.gone_reason, response.is_rolled_back
                 self._fail(subscription, history_gone_error(reason, is_rolled_back=is_rolled_back))
+            elif self._poller.is_disabled(response.partition):
+                self._fail(subscription, _disabled_error())
             else:
                 # A partition begins to keep a history when it is first polled.
                 self.sources.record_no_history(response.partition, response.gone_reason)

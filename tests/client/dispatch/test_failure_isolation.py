@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvstore import AsyncClient, InvalidArgument, Stale, Unavailable
+from kvstore import AsyncClient, InvalidArgument, RefusedByProxy, Stale, Unavailable
 from kvstore.client.dispatch import call_size
 from kvstore.client.dispatch import dispatcher as dispatch
 from kvstore.codec.change import ChangeResult, ChangeStatus, encode_change_result
@@ -112,7 +112,7 @@ def test_a_write_that_is_too_large_for_a_proxy_fails_alone(large: int) -> None:
         return [kv.put(str(n), bytes(PROXY_BYTES_MAX * (n == large))) for n in range(20)]
 
     found = outcomes(ProxiedWorld(), puts)
-    assert failures(found) == {large: Unavailable}
+    assert failures(found) == {large: RefusedByProxy}
     assert "413" in str(found[large])
 
 

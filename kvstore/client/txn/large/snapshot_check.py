@@ -23,7 +23,7 @@ from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.scan import Scan
 from kvstore.codec.transaction import Comparison, RangeCheck
-from kvstore.errors import ResourceExhausted, SnapshotExpired, Unavailable
+from kvstore.errors import DiskFull, ResourceExhausted, SnapshotExpired, Unavailable
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 
 _WAIT_S_MAX: Final = 1.0
@@ -55,6 +55,8 @@ async def confirm_in_snapshot(
     except (ResourceExhausted, SnapshotExpired, Unavailable) as problem:
         if can_commit:
             return False
+        if isinstance(problem, DiskFull):
+            raise
         raise Unavailable(
             f"the reads of the transaction could not be confirmed: {problem}"
         ) from problem
