@@ -57,6 +57,14 @@ def misspelt_cli_variables(environment: Mapping[str, str]) -> dict[str, str]:
     return found
 
 
+def describe_misspelt(environment: Mapping[str, str], needed: Collection[str]) -> str | None:
+    """Returns the message of a refusal if one of the `needed` variables is misspelt."""
+    for variable, meant in misspelt_cli_variables(environment).items():
+        if meant in needed:
+            return f"{variable} is not a setting: did you mean {meant}? Rename it, or unset it"
+    return None
+
+
 def unknown_variables(environment: Mapping[str, str], settings: Collection[str]) -> Iterator[str]:
     """Yields a warning for each unknown KVSTORE_* variable. `settings` has the valid names."""
     known = [*map(str.upper, settings), *_CLI_VARIABLES]

@@ -4,7 +4,18 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore import AsyncClient, Client, Codec, ConditionFailed, InvalidArgument
+from kvstore import (
+    Append,
+    AsyncClient,
+    Client,
+    Codec,
+    Compare,
+    ConditionFailed,
+    Delete,
+    InvalidArgument,
+    Put,
+    Touch,
+)
 from tests.client.background import BackgroundCluster
 
 
@@ -54,3 +65,39 @@ def test_the_sync_client_supports_codecs(background: BackgroundCluster) -> None:
         names.put("name", "Ada")
         assert (names.get("name"), kv.get("name")) == ("Ada", b"Ada")
         assert list(names.scan()) == [(b"name", "Ada")]
+
+
+async def in_begin(kv, write):
+    async with kv.begin() as txn:
+        write(txn)
+
+
+USES_OF_TEXT = {
+    "Put": lambda kv, text: kv.apply(Put("k", text)),
+    "Put in then": lambda kv, text: kv.transaction(then=[Put("k", text)]),
+    "Put in otherwise": lambda kv, text: kv.transaction(otherwise=[Put("k", text)]),
+    "Put in do": lambda kv, text: in_begin(kv, lambda txn: txn.do(Put("k", text))),
+    "if_value of Put": lambda kv, text: kv.apply(Put("k", b"7", if_value=text)),
+    "if_value of Delete": lambda kv, text: kv.apply(Delete("k", if_value=text)),
+    "if_value of Touch": lambda kv, text: kv.apply(Touch("k", 9, if_value=text)),
+    "Compare": lambda kv, text: kv.transaction([Compare.value("k", "==", text)], [Delete("k")]),
+    "append": lambda kv, text: kv.append("k", text),
+    "Append": lambda kv, text: kv.apply(Append("k", text)),
+    "append in begin": lambda kv, text: in_begin(kv, lambda txn: txn.append("k", text)),
+}
+
+
+@pytest.mark.parametrize("use", USES_OF_TEXT)
+async def test_text_that_the_codec_would_change_is_refused_where_no_codec_applies(kv, use):
+    numbers = Codec(lambda number: b"%d" % number, int)
+    refused = [(Codec.JSON, "42"), (Codec.JSON.lenient(), "42"), (numbers, "many")]
+    allowed = [(Codec.JSON, b"42"), (Codec.TEXT, "42"), (Codec.TEXT.lenient(), "42")]
+    (refused if "ppend" in use else allowed).append((numbers, "42"))  # its stored form
+    await kv.put("k", "42")
+    for codec, text in refused:
+        with pytest.raises(InvalidArgument, match="would bypass the client's codec"):
+            await USES_OF_TEXT[use](kv.with_codec(codec), text)
+    assert (await kv.get_record("k")).version == 1
+    for codec, text in allowed:
+        await USES_OF_TEXT[use](kv.with_codec(codec), text)
+        await kv.put("k", "42")

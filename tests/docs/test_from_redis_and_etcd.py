@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore import Client, LocalCluster
+from kvstore import Client, Delete, Get, LocalCluster, Put
 from tests.cli.from_redis.servers import redis_server
 from tests.conftest import Command
 
@@ -33,10 +33,15 @@ def test_each_call_has_the_effect_of_its_command(node: LocalCluster, command: Co
         called = typed.prefixed("~called/")
         typed.delete_range(end="~")
         for call, line in CALLS:
-            eval(call, {"kv": called})
+            eval(call, {"kv": called, "Put": Put, "Get": Get, "Delete": Delete})
             finished = command("--endpoints", node.endpoints, "--timeout", "30", *shlex.split(line))
             assert finished.code == 0, (line, finished.err)
             assert list(called.scan()) == list(typed.scan(end="~")), line
+
+
+@pytest.mark.parametrize("atomic", ["MSET a 1 b 2", "MGET a b", "DEL a b"])
+def test_an_atomic_command_of_redis_is_replaced_by_a_transaction(atomic):
+    assert re.search(rf"\| `{atomic}` \| `txn` \| `kv.transaction\(.*` \| `txn ", PAGE)
 
 
 @pytest.mark.parametrize("program", PROGRAMS, ids=["connect"])

@@ -107,6 +107,11 @@ class RangeReads:
         """Returns whether `key` lies in a range that was read."""
         return any(each.start <= key < each.end for of in self._checks.values() for each in of)
 
+    def has_keys_between(self, start: bytes, end: bytes) -> bool:
+        """Returns whether a page with keys was read in a range that overlaps start ≤ key < end."""
+        checks = [each for of in self._checks.values() for each in of if each.count]
+        return any(start < each.end and each.start < end for each in checks)
+
     def add(self, pages: Sequence[RangePage]) -> None:
         """Adds the range checks of `pages`, or raises InvalidArgument if they exceed a limit."""
         added = {(each.partition, each.check): each.size for each in pages if each.start < each.end}

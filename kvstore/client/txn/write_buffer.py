@@ -50,6 +50,18 @@ class WriteBuffer:
         """Whether a buffered write affects `key`."""
         return key in self.by_key or self._is_in_deleted_range(key)
 
+    def count_writes(self, key: bytes) -> int:
+        """Returns the number of buffered writes of `key`, including the delete of a range."""
+        return len(self.by_key.get(key, ())) or int(self._is_in_deleted_range(key))
+
+    def is_replaced_blindly(self, key: bytes, since: int) -> bool:
+        """Returns whether, after the first `since` writes of `key`, a put or delete replaces its
+        value before any write has a condition."""
+        for change in self.by_key.get(key, ())[since:]:
+            if change.is_conditional or change.action in (Action.PUT, Action.DELETE):
+                return not change.is_conditional
+        return False
+
     def add(self, kind: OperationKind, key: bytes, argument: bytes, limits: Limits) -> None:
         """Adds an encoded write."""
         if key not in self.by_key and self._is_in_deleted_range(key):

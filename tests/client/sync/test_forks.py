@@ -154,6 +154,29 @@ closers.add(lambda: (kv.close(), [thread.join() for thread in threads], print("j
     assert (done.stdout, done.stderr) == ("joined\n", "")
 
 
+def test_daemon_threads_that_are_writing_end_quietly_at_exit(background):
+    program = """
+import itertools, sys, threading
+from kvstore import Client
+from kvstore.client.sync.at_exit import closers
+kv = Client(sys.argv[1], timeout_s=20)
+ready = threading.Barrier(9)
+def write(keys):
+    for count in itertools.count():
+        kv.put_many(dict.fromkeys(keys, "1")) if len(keys) > 1 else kv.put(keys, "1")
+        if count == 3:
+            ready.wait()
+threads = [threading.Thread(target=write, args=(keys,), daemon=True) for keys in ["a", "bc"] * 4]
+for thread in threads: thread.start()
+ready.wait()
+kv.put("d", "1")
+closers.add(lambda: (kv.close(), [thread.join() for thread in threads], print("joined")))
+"""
+    command = [sys.executable, *WARNINGS, "-c", program, background.cluster.endpoints[0]]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.stdout, done.stderr) == ("joined\n", "")
+
+
 def test_a_child_has_a_near_cache_of_its_own(background: BackgroundCluster) -> None:
     run(
         background,

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from kvstore import AsyncClient, Client, Codec, DeadlineExceeded, Stale, TransactionConflict
+from kvstore.codec.record import encode_record
 from tests.support.both_clients import blocking, run_program, with_both_clients
 from tests.support.usage import another_client
 
@@ -128,12 +129,12 @@ def test_neither_a_lock_nor_another_validated_key_hides_a_lost_update(kind, endp
 @pytest.mark.parametrize(
     "write",
     [
-        lambda txn: txn.increment(KEY, -1),
+        lambda txn: txn.put(KEY, "-1"),
         lambda txn: txn.delete(KEY),
         lambda txn: txn.delete_range(prefix="{t}"),
     ],
 )
-async def test_each_write_relies_on_a_read_by_a_task_of_the_function(cluster, kv, write):
+async def test_each_put_or_delete_relies_on_a_read_by_a_task_of_the_function(cluster, kv, write):
     async def take_the_last(txn):
         seen.extend(await asyncio.gather(kv.get(KEY)))
         if seen[-1] == b"1":
@@ -234,6 +235,18 @@ def test_a_read_from_the_near_cache_is_validated(endpoints):
             kv.get(KEY, consistency="session")
         kv.run(withdraw)
         assert kv.get(KEY) == b"120"
+
+
+async def test_a_stale_read_that_misses_the_functions_own_write_causes_no_conflict(cluster, kv):
+    async def work(txn):
+        calls.append(await kv.put(KEY, "new"))
+        kv._core.keys_in_use.note_read(KEY.encode(), encode_record(b"old", 1, 1, 1), Stale(60))
+        txn.put(KEY, "last")
+
+    calls = []
+    await kv.put(KEY, "old")
+    await kv.run(work)
+    assert len(calls) == 1
 
 
 @pytest.mark.parametrize("writes_outside", [False, True])

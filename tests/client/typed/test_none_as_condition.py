@@ -28,7 +28,7 @@ TYPED_WRITES = {
     "delete after a read": delete_after_a_read,
 }
 RAW_WRITES = {
-    "apply": lambda kv, **condition: kv.apply(Put("key", "new", **condition)),
+    "apply": lambda kv, **condition: kv.apply(Put("key", b"new", **condition)),
     "transaction": lambda kv, **condition: kv.transaction(then=[Delete("key", **condition)]),
     "put if absent": lambda kv, **condition: kv.put("key", "new", if_absent=True, **condition),
 }

@@ -9,7 +9,6 @@ from dataclasses import is_dataclass, make_dataclass
 from decimal import Decimal
 from enum import Enum
 from itertools import permutations
-from math import inf
 from random import Random
 from typing import Annotated, Any
 from uuid import UUID
@@ -29,13 +28,8 @@ def keeps_its_text(written, read):
     return type(written) is str and to_jsonable_python(read, fallback=str) == written
 
 
-def is_infinity_in_an_optional_float(written, read):
-    """Exception 2: JSON has no infinity, so pydantic stores None."""
-    return type(written) is float and written == inf and read is None
-
-
 def is_equal_in_another_class(written, read):
-    """Exception 3: members of two enums, or two named tuples, are refused although they compare
+    """Exception 2: members of two enums, or two named tuples, are refused although they compare
     equal, because the class is their meaning."""
     are_enums = isinstance(written, Enum) and isinstance(read, Enum)
     are_rows = hasattr(written, "_fields") and hasattr(read, "_fields")
@@ -43,7 +37,7 @@ def is_equal_in_another_class(written, read):
 
 
 def is_whole(written, read):
-    """Returns whether `read` equals `written`, with the three exceptions."""
+    """Returns whether `read` equals `written`, with the two exceptions."""
     if is_equal_in_another_class(written, read):
         return False
     if isinstance(written, BaseModel) or is_dataclass(written):
@@ -56,8 +50,7 @@ def is_whole(written, read):
         return isinstance(read, Mapping) and is_whole([*written.items()], [*read.items()])
     if isinstance(written, Set):
         return isinstance(read, Set) and all(any(is_whole(x, y) for y in read) for x in written)
-    exceptions = keeps_its_text, is_infinity_in_an_optional_float
-    return written == read or any(each(written, read) for each in exceptions)
+    return written == read or keeps_its_text(written, read)
 
 
 def round_trip(adapter, value):

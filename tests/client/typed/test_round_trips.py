@@ -280,6 +280,10 @@ def read_back(kind, value):
         (Box[SecretStr], Box[SecretStr](content="swordfish"), "pydantic masks its secrets"),
         (Open, Open(key=[SecretStr("swordfish")]), "pydantic masks its secrets"),
         (Sorted, [Right(2), Left(1)], "is a Right, but"),
+        (Any, [1.5, nan], "ser_json_inf_nan"),
+        (dict, {"amount": -inf}, "ser_json_inf_nan"),
+        (list[float | None], [inf], "ser_json_inf_nan"),
+        (set[float | None], {inf}, "would read back as"),
     ],
 )
 def test_a_value_that_would_lose_something_is_refused(kind, value, message):
@@ -293,7 +297,6 @@ def test_a_value_that_would_lose_something_is_refused(kind, value, message):
         (dict[str, Any], {"id": UUID(int=7)}, {"id": str(UUID(int=7))}),
         (dict[str, Any], {"at": datetime(2027, 1, 2)}, {"at": "2027-01-02T00:00:00"}),
         (Any, {1: (2, {3}), "b": b"x", "c": Color.RED}, {"1": [2, [3]], "b": "x", "c": "red"}),
-        (Any, [inf, nan], [None, None]),
         (tuple[Left | Right, Any], (Left(1), Right(2)), (Left(1), {"steps": 2})),
         (Open, Open(pair=(1, 2)), Open(pair=[1, 2])),
         (Box[Sequence[str]], Box(content=()), Box[Sequence[str]](content=[])),
@@ -376,7 +379,6 @@ REPEATED_HOUR = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Be
         (list[float], [1], [1.0]),
         (list[Annotated[Color, PlainSerializer(str)]], ["red"], ["red"]),
         (list[datetime], [REPEATED_HOUR], ["2026-10-25T02:30:00+01:00"]),
-        (list[float | None], [inf], [None]),
         (Deposit | TaggedWithdrawal, TaggedWithdrawal(3), {"amount": 3, "kind": "withdrawal"}),
         (Box[int], Box(content=1), {"content": 1}),
         (Invoice, Invoice(5), {"net": 5}),

@@ -22,15 +22,22 @@ def correct(program):
 async def raw_bytes_never_reach_the_decoder(kv):
     decoded = []
     users = kv.with_codec(Codec(json.dumps, decoded.append))
-    await users.apply(Put("{t}token", "secret"))
-    await users.transaction([Compare.value("{t}token", "==", "secret")], [Put("{t}file", "raw")])
-    await users.append("{t}file", " bytes")
+    await users.apply(Put("{t}token", b"secret"))
+    await users.transaction([Compare.value("{t}token", "==", b"secret")], [Put("{t}file", b"raw")])
+    await users.append("{t}file", b" bytes")
     await users.increment("{t}uploads")
     async with users.begin() as txn:
-        txn.do(Put("{t}token", "used", if_value="secret"))
+        txn.do(Put("{t}token", b"used", if_value=b"secret"))
         txn.increment("{t}uploads")
     assert not decoded
     assert await kv.get("{t}file") == b"raw bytes"
+
+
+@correct
+async def a_whole_key_outside_the_prefix_bounds_a_range(kv):
+    await kv.put("{t}log/2026-02/01", "1")
+    assert await kv.count(prefix="{t}log/2026-02/", start="{t}log/2026-01/10") == 1
+    assert await kv.count(prefix="{t}log/2026-02/", end="{t}log/2026-01/10") == 0
 
 
 @correct
@@ -157,12 +164,6 @@ async def optional_objects_are_told_from_none(kv):
     async with kv.campaign("leader", "me") as terms:
         term = await anext(terms)
         assert (term.lost or None) is term.lost
-
-
-@correct
-async def a_live_mapping_is_asked_for_any_key(kv):
-    async with kv.live(prefix="flags/") as flags:
-        assert flags.get("limits/rate", 7) == 7
 
 
 @with_both_clients

@@ -175,6 +175,20 @@ def test_an_empty_variable_for_the_endpoints_selects_no_cluster(kind, monkeypatc
     assert "127.0.0.1:1" in repr(kind.from_env(endpoints="127.0.0.1:1"))
 
 
+@pytest.mark.parametrize("kind", [AsyncClient, Client])
+@pytest.mark.parametrize(
+    ("misspelt", "settling"),
+    [("KVSTORE_ENDPOINT", {"endpoints": "127.0.0.1:1"}), ("KVSTORE_TLSCA", {"tls": None})],
+)
+def test_a_misspelt_variable_selects_no_cluster(kind, monkeypatch, misspelt, settling):
+    monkeypatch.delenv("KVSTORE_ENDPOINTS", raising=False)
+    monkeypatch.setenv("KVSTORE_TIMEOUTS", "1")  # which selects nothing
+    monkeypatch.setenv(misspelt, "other")
+    with pytest.raises(InvalidArgument, match=f"{misspelt} is not a setting: did you mean"):
+        kind.from_env()
+    assert kind.from_env(**settling)
+
+
 async def test_an_async_scan_does_not_claim_to_have_entries(kv):
     with pytest.raises(TypeError, match=r"await anext\(scan, None\)"):
         bool(kv.scan(prefix="none/"))

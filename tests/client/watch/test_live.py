@@ -19,6 +19,7 @@ from kvstore import (
     PermissionDenied,
     ResourceExhausted,
     Unauthenticated,
+    UndecodableValue,
 )
 from kvstore.client.watch import feed, listed_keys
 from kvstore.net import status
@@ -137,14 +138,27 @@ async def test_a_mapping_ends_with_its_client(kv):
         assert not live.is_current
 
 
-async def test_a_bad_value_spoils_only_its_own_key(kv, caplog):
+async def test_a_bad_value_is_never_left_out(kv):
     await kv.put_many({"bad": "{", "good": "1"})
     async with kv.with_codec(Codec.JSON).live() as live:
         assert live["good"] == 1
         with pytest.raises(InvalidArgument, match="not stored by this codec"):
             live["bad"]
-        assert (list(live.values()), dict(live.items())) == ([1], {b"good": 1})
-        assert caplog.text.count("at key b'bad'") == 1
+        for listing in (live.values, live.items, live.copy):
+            with pytest.raises(UndecodableValue, match="b'bad'"):
+                listing()
+    async with kv.with_codec(Codec.JSON.lenient()).live() as live:
+        assert [key for key, _ in live.items()] == [b"bad", b"good"]
+
+
+@pytest.mark.parametrize("look_up", ["get", "__contains__", "__getitem__"])
+async def test_a_key_outside_the_prefix_is_refused_by_every_lookup(kv, look_up):
+    await kv.put("app/flags/dark", "on")
+    async with kv.prefixed("app/").live(prefix="flags/") as live:
+        assert getattr(live, look_up)("flags/dark")
+        for key in ("dark", b"dark", "app/flags/dark"):
+            with pytest.raises(InvalidArgument, match="give the whole key"):
+                getattr(live, look_up)(key)
 
 
 async def test_a_listing_does_not_bring_back_a_key_that_was_deleted_before(kv):
