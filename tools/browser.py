@@ -24,6 +24,7 @@ _FLAGS: Final = (
     "--disable-gpu",
     "--disable-quic",
     "--no-first-run",
+    "--no-proxy-server",
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
@@ -122,7 +123,7 @@ class Browser:
 
 
 class Page:
-    """One browser tab, with the errors and requests that it has produced."""
+    """One browser tab, with the errors and requests that it has produced. `with` closes it."""
 
     def __init__(self, browser: Browser, session: str) -> None:
         self._browser = browser
@@ -146,6 +147,12 @@ class Page:
         """Calls a DevTools method of this page, and returns the result."""
         return self._browser.call(method, self._session, **parameters)
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_problem: object) -> None:
+        self.call("Page.close")
+
     def resize(self, width: int, height: int) -> None:
         """Resizes the viewport."""
         size = {"width": width, "height": height}
@@ -168,11 +175,19 @@ class Page:
     def until(self, condition: str, within_s: float = 15.0) -> None:
         """Waits until an expression is true; raises TimeoutError."""
         deadline_s = time.monotonic() + within_s
-        while not self.run(f"!!({condition})"):
+        while not self._holds(condition):
             if time.monotonic() > deadline_s:
                 text = self.run("document.querySelector('main')?.innerText")
                 raise TimeoutError(f"not within {within_s:g} s: {condition}; the page says: {text}")
             time.sleep(0.05)
+
+    def _holds(self, condition: str) -> bool:
+        try:
+            return bool(self.run(f"!!({condition})"))
+        except RuntimeError as problem:
+            if str(problem).startswith("Runtime.evaluate"):  # the page is being replaced
+                return False
+            raise
 
     def text(self, selector: str) -> str:
         """Returns the visible text of an element."""

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from kvstore.client.admin.health import node_state
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.client.txn.resolve import holder_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash, range_of_partition
 from kvstore.codec.routing import key_hash, routing_key
-from kvstore.codec.steps import Holder
 from kvstore.codec.text import to_json
 from kvstore.errors import KVStoreError
 
 if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
+
+_ABSENT_STATES: Final = ("down", "unknown", "outdated", "frozen")
+"""The states in which a node is not known to serve its replicas."""
 
 
 async def explain(
@@ -31,15 +33,19 @@ async def explain(
         await client.merge_token(token)
         min_index = client.index_of(key)
     # Only now, because this read raises the index that the client's session has seen.
-    holder: Holder | None = None
-    with suppress(KVStoreError):  # unknown without a leader
-        holder = await holder_of(client._core, key)
+    holder = await explain_holder(client, key)
     found = explain_key(key, await client.status(), min_index, max_staleness_s)
-    return {**found, "held_by": holder and _describe_holder(holder)}
+    return {**found, "held_by": holder}
 
 
-def _describe_holder(holder: Holder) -> dict[str, object]:
-    """Returns the JSON object for the transaction that has locked the key."""
+async def explain_holder(client: AsyncClient, key: bytes) -> dict[str, object] | None:
+    """Returns the JSON object for the transaction that has locked `key`, if one is found."""
+    try:
+        holder = await holder_of(client._core, key)
+    except KVStoreError:  # unknown without a leader
+        return None
+    if holder is None:
+        return None
     since_s = holder.since_ms / 1000
     return {"transaction": holder.name.hex(), "since_s": since_s, "home": holder.primary}
 
@@ -57,8 +63,9 @@ def explain_key(
     first, end = range_of_partition(PartitionId(partition), partitions)
     group = status.partitions[partition]
     nodes = {node.node_id: node for node in status.nodes}
-    replicas = [_describe_replica(nodes[name], group) for name in group.replicas]
-    up = {each["node"]: each["applied_index"] for each in replicas if each["role"] != "down"}
+    replicas = [_describe_replica(status, nodes[name], group) for name in group.replicas]
+    serving = [each for each in replicas if each["role"] not in _ABSENT_STATES]
+    up = {each["node"]: each["applied_index"] for each in serving}
     reads = {
         "linearizable": _explain_linearizable(group, len(up)),
         "session": _explain_session(group, up, min_index),
@@ -79,15 +86,19 @@ def explain_key(
     }
 
 
-def _describe_replica(node: NodeStatus, group: GroupStatus) -> dict[str, Any]:
+def _describe_replica(
+    status: ClusterStatus, node: NodeStatus, group: GroupStatus
+) -> dict[str, Any]:
     """Returns the JSON object for the replica of `group` on `node`."""
     name = node.node_id
     leads = name == group.leader
-    role = "leader" if leads else "follower"
+    role: str = node_state(status, node)
+    if node.is_reachable and role not in _ABSENT_STATES:
+        role = "leader" if leads else "follower"
     return {
         "node": name,
         "address": node.address or None,
-        "role": ("late" if node.is_heard else "down") if node.problem else role,
+        "role": "down" if role == "rejoining" else role,
         "applied_index": (group.applied or {}).get(name),
         "lag": 0 if leads else (group.lag or {}).get(name),
         "problem": node.problem,
@@ -114,7 +125,7 @@ def _explain_linearizable(group: GroupStatus, up: int) -> ReadExplanation:
     if up < needed:
         why = (
             f"{leader} leads, but {needed} of {members} replicas have to confirm that and {up} "
-            "answered; a read waits for more until its timeout"
+            "can; a read waits for more until its timeout"
         )
         return ReadExplanation((leader,), False, why)
     why = (
@@ -132,7 +143,7 @@ def _explain_session(
     `up` maps each replica that responded to its applied index.
     """
     if not up:
-        return ReadExplanation((), False, "no replica answered")
+        return ReadExplanation((), False, "no replica serves")
     if not min_index:
         seen = "there is no token" if min_index is None else "the token has nothing of it"
         why = f"{seen}: a session that has seen nothing of the partition takes any replica's state"
@@ -140,7 +151,7 @@ def _explain_session(
     caught_up = tuple(name for name, applied in up.items() if (applied or 0) >= min_index)
     if not caught_up:
         why = (
-            f"the token asks for index {min_index}, which no replica that answered has applied; a "
+            f"the token asks for index {min_index}, which no serving replica has applied; a "
             "read waits for one until its timeout"
         )
         return ReadExplanation((), False, why)
@@ -157,7 +168,7 @@ def _explain_stale(
     """Explains how a stale read would be served by the replicas that are `up`."""
     bound = "--max-staleness" if max_staleness_s is None else f"{max_staleness_s:g} s"
     if not up:
-        return ReadExplanation((), False, "no replica answered")
+        return ReadExplanation((), False, "no replica serves")
     if group.leader is None or len(up) <= len(group.replicas) // 2:
         why = (
             f"only a replica that heard of a leader in the last {bound} answers: none can be asked"

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore.client.admin.node_metrics import NodeMetrics
-from kvstore.cluster.ids import NodeId
+from kvstore.cluster.ids import NodeId, PartitionId
+from kvstore.cluster.partition.hot_partitions import hot_partitions
 from kvstore.system.histogram import Histogram
 
 _OPERATION: Final = "kvstore_operation_duration_seconds"
 _LOG_WRITE: Final = "kvstore_log_write_duration_seconds"
 _REFUSALS: Final = "kvstore_refusals_total"
+_BY_PARTITION: Final = "kvstore_partition_operations_total"
 OPERATION_KINDS: Final = ("read", "write", "scan")
 """The kinds of operation. A TTL lookup counts as a read."""
 
@@ -55,6 +58,8 @@ class ClusterActivity:
     nodes: Mapping[NodeId, NodeActivity]
     duration_s: float = 0.0
     """The length of the interval."""
+    hot_partitions: frozenset[PartitionId] = frozenset()
+    """The partitions that had much more than their share of the load."""
 
     @property
     def refused_per_s(self) -> float:
@@ -68,6 +73,8 @@ class MetricsSample:
 
     monotonic_s: float
     nodes: Mapping[NodeId, NodeMetrics] = field(default_factory=dict)
+    partitions: int = 0
+    """The number of partitions in the cluster."""
 
 
 def activity_between(before: MetricsSample, now: MetricsSample, at_s: float) -> ClusterActivity:
@@ -90,7 +97,20 @@ def activity_between(before: MetricsSample, now: MetricsSample, at_s: float) -> 
             total[kind] = _sum((total[kind], own))
         nodes[node_id] = _node_activity(earlier, metrics, done, duration_s)
     rates = {kind: _rate_and_latency(each, duration_s) for kind, each in total.items()}
-    return ClusterActivity(at_s, rates, nodes, duration_s)
+    by_partition = [count / duration_s for count in _partition_operations(before, now, nodes)]
+    return ClusterActivity(at_s, rates, nodes, duration_s, frozenset(hot_partitions(by_partition)))
+
+
+def _partition_operations(
+    before: MetricsSample, now: MetricsSample, nodes: Iterable[NodeId]
+) -> list[float]:
+    """Returns how many operations `nodes` have done on each partition between two samples."""
+    done = defaultdict[str, float](float)
+    for name in nodes:
+        earlier = before.nodes[name].by("partition", _BY_PARTITION)
+        for partition, count in now.nodes[name].by("partition", _BY_PARTITION).items():
+            done[partition] += count - earlier.get(partition, 0.0)
+    return [done[str(partition)] for partition in range(now.partitions)]
 
 
 def _node_activity(

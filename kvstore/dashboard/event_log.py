@@ -5,20 +5,33 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.client.admin.health import (
+    NodeState,
     Severity,
     describe_degraded_links,
+    node_state,
     partitions_without_majority,
+    unconfirmed_partitions,
 )
-from kvstore.client.admin.status import ClusterStatus, NodeStatus, Shape
+from kvstore.client.admin.status import ClusterStatus, NodeStatus, Shape, unseen_nodes
+from kvstore.cluster.errors import OUTDATED_COPY
 from kvstore.cluster.ids import GroupId, NodeId
 from kvstore.codec.text import counted
 from kvstore.dashboard.observer import PollResult
 
 EVENTS_KEPT: Final = 100
 _EventText = tuple[Severity, str]
+_NOT_SERVING: Final[dict[NodeState, str]] = {
+    "down": "does not answer any more",
+    "late": "does not answer in time",
+    "rejoining": "waits to rejoin without its data",
+    "unknown": "denies you access",
+    "outdated": OUTDATED_COPY,
+    "frozen": "is frozen by a recovery",
+}
+"""What the log says when a node enters a state in which it is not known to serve."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +44,13 @@ class ClusterEvent:
     text: str
 
 
+class _Silence(NamedTuple):
+    """What the log says when polls stop getting a status, and when they get one again."""
+
+    began: str
+    ended: str
+
+
 class EventLog:
     """Derives events by comparing each poll of a cluster with the previous poll."""
 
@@ -38,7 +58,10 @@ class EventLog:
         self.events: Final[deque[ClusterEvent]] = deque(maxlen=EVENTS_KEPT)
         """The recent events, oldest first."""
         self._previous: ClusterStatus | None = None
-        self._was_unreachable = False
+        self._silence: _Silence | None = None
+        """Why the previous poll got no status, if it got none."""
+        self._halted = 0
+        """How many partitions were last known to be unusable. 0 only once all serve again."""
         self._leaders: dict[GroupId, NodeId] = {}
         """The last known leader of each partition."""
         self._leader_event: ClusterEvent | None = None
@@ -48,24 +71,43 @@ class EventLog:
 
     def record_poll(self, poll: PollResult) -> None:
         """Adds events for what has changed since the previous poll."""
-        is_unreachable, status = poll.problem is not None, poll.status
-        if is_unreachable and not self._was_unreachable and self._previous is not None:
-            self._add(poll.at_s, [(Severity.UNKNOWN, "No node answers any more")])
-        if self._was_unreachable and not is_unreachable and self._previous is not None:
-            self._add(poll.at_s, [(Severity.GOOD, "Nodes answer again")])
-        self._was_unreachable = is_unreachable
-        if is_unreachable or status is None:
-            return
+        status = poll.status
         if self._previous is not None:
+            self._add(poll.at_s, self._silence_events(_silence_of(poll)))
+        if poll.problem is not None or status is None:
+            return
+        if self._previous is None:
+            self._halted = _count_halted(status)
+        else:
             self._add(poll.at_s, _node_events(self._previous, status))
-            self._add(poll.at_s, _availability_events(self._previous, status))
+            self._add(poll.at_s, self._availability_events(status))
+            self._add(poll.at_s, _link_events(self._previous, status))
             self._add(poll.at_s, _placement_events(self._previous.shape, status.shape))
         self._add(poll.at_s, self._move_events(status.shape))
         self._record_leader_changes(poll.at_s, status)
         self._previous = status
 
-    def _add(self, at_s: float, updates: Iterator[_EventText] | list[_EventText]) -> None:
+    def _add(self, at_s: float, updates: Iterator[_EventText]) -> None:
         self.events.extend(ClusterEvent(at_s, mood, text) for mood, text in updates)
+
+    def _silence_events(self, now: _Silence | None) -> Iterator[_EventText]:
+        before, self._silence = self._silence, now
+        if now and now != before:
+            yield Severity.UNKNOWN, now.began
+        elif before and not now:
+            yield Severity.GOOD, before.ended
+
+    def _availability_events(self, status: ClusterStatus) -> Iterator[_EventText]:
+        """Yields an event when more partitions become unusable, and when all serve again."""
+        halted = _count_halted(status)
+        if halted > self._halted:
+            what = counted(halted, "partitions", commas=True)
+            yield Severity.TROUBLE, f"{what} cannot be used"
+        if halted:
+            self._halted = halted
+        elif self._halted and not (unconfirmed_partitions(status) or status.frozen_nodes):
+            self._halted = 0
+            yield Severity.GOOD, "All partitions can be used again"
 
     def _move_events(self, shape: Shape | None) -> Iterator[_EventText]:
         """Yields the start and the end of a rebalance, ignoring the pauses between its moves."""
@@ -102,16 +144,32 @@ class EventLog:
         self.events.append(self._leader_event)
 
 
+def _silence_of(poll: PollResult) -> _Silence | None:
+    if poll.is_replaced:
+        return _Silence(poll.verdict.sentence, "The former cluster answers again")
+    if poll.is_refused:
+        return _Silence(poll.verdict.sentence, "The cluster grants you access again")
+    if poll.problem is not None:
+        return _Silence("No node answers any more", "Nodes answer again")
+    return None
+
+
+def _count_halted(status: ClusterStatus) -> int:
+    """Counts the partitions that are known to lack a majority."""
+    return 0 if unseen_nodes(status) else partitions_without_majority(status)
+
+
 def _node_events(before: ClusterStatus, now: ClusterStatus) -> Iterator[_EventText]:
     earlier = {node.node_id: node for node in before.nodes}
     for node in now.nodes:
         old = earlier.pop(node.node_id, None)
+        trouble = _NOT_SERVING.get(node_state(now, node))
         if old is None:
             yield Severity.GOOD, f"{node.node_id} has joined the cluster"
-        elif old.is_reachable and not node.is_reachable:
-            yield Severity.WARNING, f"{node.node_id} does not answer any more"
-        elif node.is_reachable and not old.is_reachable:
-            yield Severity.GOOD, f"{node.node_id} answers again"
+        elif trouble != _NOT_SERVING.get(node_state(before, old)):
+            again = "takes part again" if old.is_reachable else "answers again"
+            mood = Severity.WARNING if trouble else Severity.GOOD
+            yield mood, f"{node.node_id} {trouble or again}"
         elif _has_restarted(old, node):
             yield Severity.NOTICE, f"{node.node_id} has restarted"
         if node.short_of_space and not (old and old.short_of_space):
@@ -124,17 +182,7 @@ def _has_restarted(old: NodeStatus, node: NodeStatus) -> bool:
     return node.uptime_s is not None and old.uptime_s is not None and node.uptime_s < old.uptime_s
 
 
-def _availability_events(before: ClusterStatus, now: ClusterStatus) -> Iterator[_EventText]:
-    """Yields an event when more partitions lose their majority, when all have regained it, and
-    when links fail or recover."""
-    earlier, halted = partitions_without_majority(before), partitions_without_majority(now)
-    if halted > earlier:
-        yield (
-            Severity.TROUBLE,
-            counted(halted, "partitions cannot be used", "partition cannot be used", commas=True),
-        )
-    elif earlier and not halted:
-        yield Severity.GOOD, "All partitions can be used again"
+def _link_events(before: ClusterStatus, now: ClusterStatus) -> Iterator[_EventText]:
     if set(now.badly_linked_nodes) - set(before.badly_linked_nodes):
         yield Severity.WARNING, f"Degraded: {describe_degraded_links(now)}"
     elif before.badly_linked_nodes and now.is_healthy and not now.badly_linked_nodes:

@@ -44,13 +44,14 @@ class Secrets:
         return rest if compare_digest(start.encode(), self.root.encode()) else None
 
 
-def reject_cross_site(request: HttpRequest, listen_host: str) -> HttpResponse | None:
+def reject_cross_site(request: HttpRequest, listen_host: str | None) -> HttpResponse | None:
     """Returns an error response for a cross-site or DNS-rebinding request, and None otherwise.
 
     `listen_host` is the host of --listen: the only DNS name besides localhost that is accepted.
+    None accepts any name, which is safe if all paths have a secret: rebinding does not reveal it.
     """
     host = request.headers.get("host", "")
-    if not is_allowed_host(host, [listen_host]):
+    if listen_host is not None and not is_allowed_host(host, [listen_host]):
         return error_response(
             HTTPStatus.MISDIRECTED_REQUEST,
             f"the dashboard is not at {host[:100]!r}: use the address that the command printed",

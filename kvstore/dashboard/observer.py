@@ -6,19 +6,27 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kvstore import AsyncClient, Caller
-from kvstore.client.admin.health import HealthSummary, Severity, summarize_health
+from kvstore.client.admin.health import (
+    HealthSummary,
+    NodeState,
+    Severity,
+    node_state,
+    summarize_health,
+)
 from kvstore.client.admin.hot_keys import HotBy, HotKey
-from kvstore.client.admin.status import ClusterStatus
+from kvstore.client.admin.status import ClusterStatus, NodeStatus, denies_access
 from kvstore.client.gateway_hooks import require_own_cluster
 from kvstore.dashboard.activity import ClusterActivity, MetricsSample, activity_between
 from kvstore.errors import ClusterReplaced, KVStoreError, PermissionDenied, Unauthenticated
 
 INTERVALS_KEPT: Final = 450
 """How many poll intervals are kept: 15 minutes, at one poll every two seconds."""
+_COOLED_AFTER_S: Final = 6.0
+"""A partition no longer counts as hot once its load has been ordinary for this long."""
 _TIMEOUT_S: Final = 1.5
 """The timeout of a poll. A paused node delays each poll by this long."""
 
@@ -56,6 +64,15 @@ class PollResult:
             return HealthSummary(Severity.UNKNOWN, "Another cluster runs here now", (advice,))
         return summarize_health(self.status, self.problem, is_refused=self.is_refused)
 
+    def state_of(self, node: NodeStatus) -> NodeState:
+        """Returns what this poll has shown of the state of `node`, which is one of `status`."""
+        if self.is_refused or self.is_replaced:
+            return "unknown"
+        if self.status is None or self.problem is not None:
+            return "down"
+        state = node_state(self.status, node)
+        return "draining" if state == "up" and node.node_id in self.draining else state
+
 
 class ClusterObserver:
     """Polls a cluster, and keeps its latest state and recent activity.
@@ -88,14 +105,13 @@ class ClusterObserver:
         )
         if isinstance(fetched, KVStoreError):
             problem: str | None = str(fetched)
+            is_refused = isinstance(fetched, PermissionDenied | Unauthenticated)
         else:
             found, metrics = fetched
             self._record_sample(metrics)
-            problem = None
-            if all(not node.is_reachable for node in found.nodes):
-                problem = found.nodes[0].problem
+            problem, is_refused = _problem_of_all(found)
             if problem is None or status is None:
-                status = found
+                status = self._without_cooled_spots(found)
         if problem is not None:
             self._last_sample = None  # no rates are computed across the gap
             hot_keys, hot_keys_problem = callers = (), None
@@ -103,7 +119,6 @@ class ClusterObserver:
         known_at_s = self.latest.known_at_s if self.latest else None
         if problem is None:
             known_at_s = now_s
-        is_refused = isinstance(fetched, PermissionDenied | Unauthenticated)
         self.latest = PollResult(
             now_s,
             status,
@@ -128,7 +143,7 @@ class ClusterObserver:
         except KVStoreError as error:
             return error
         by_node = {each.node_id: each for each in metrics if each.problem is None}
-        return status, MetricsSample(time.monotonic(), by_node)
+        return status, MetricsSample(time.monotonic(), by_node, len(status.partitions))
 
     async def _fetch_callers(self) -> tuple[Sequence[Caller], str | None]:
         try:
@@ -148,6 +163,15 @@ class ClusterObserver:
             return self.latest.draining if self.latest else frozenset()
         return frozenset(name for name, each in status.shape.nodes.items() if each.is_draining)
 
+    def _without_cooled_spots(self, status: ClusterStatus) -> ClusterStatus:
+        """Drops the hot spots whose load has ended. The nodes report them for up to two minutes."""
+        since_s = time.time() - _COOLED_AFTER_S
+        recent = [each.hot_partitions for each in self.intervals if each.at_s > since_s]
+        if not recent:
+            return status
+        spots = (spot for spot in status.hot_spots if any(spot.partition in hot for hot in recent))
+        return replace(status, hot_spots=tuple(spots))
+
     def _record_sample(self, sample: MetricsSample) -> None:
         if self._last_sample is not None:
             activity = activity_between(self._last_sample, sample, time.time())
@@ -166,3 +190,11 @@ class ClusterObserver:
             return (), str(error)
         displayed_decimals = 0 if by == "bytes" else 1
         return tuple(key for key in keys if round(key.per_s, displayed_decimals)), None
+
+
+def _problem_of_all(status: ClusterStatus) -> tuple[str | None, bool]:
+    """Returns why no node gave its status, or None if one did, and whether access was denied."""
+    if any(node.is_reachable for node in status.nodes):
+        return None, False
+    node = max(status.nodes, key=denies_access)
+    return node.problem, denies_access(node)

@@ -13,7 +13,6 @@ from kvstore.client.admin.callers import Caller
 from kvstore.client.admin.health import (
     describe_faulty_links,
     describe_survival,
-    node_state,
 )
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.security import security_of
@@ -27,6 +26,8 @@ from kvstore.dashboard.observer import PollResult
 
 _FRESH_S: Final = 30.0
 """A node's figures are not shown as current once they are older than this."""
+_SHOWN_S: Final = 900.0
+"""How far back the charts and the count of refusals reach."""
 _KEY_BYTES_SHOWN: Final = 200
 
 
@@ -35,13 +36,14 @@ def page_state(
 ) -> dict[str, Any]:
     """Builds the JSON for the dashboard's page: health, events, nodes, partitions and hot spots.
 
-    `intervals` is the recent activity, oldest first. The charts' data come from `chart_rows`.
+    `intervals` comes from `shown_intervals`. The charts' data come from `chart_rows`.
     """
     status = poll.status
     state: dict[str, Any] = {
         "at_s": poll.at_s,
         "known_at_s": poll.known_at_s,
         "is_silent": poll.problem is not None,
+        "observed_s": round(sum(each.duration_s for each in intervals)),
         "verdict": asdict(poll.verdict),
         "events": [asdict(event) for event in reversed([*events])],
         "refusals": count_refusals(intervals),
@@ -50,6 +52,7 @@ def page_state(
     if status is None:
         return state
     last = intervals[-1] if intervals and poll.at_s - intervals[-1].at_s < _FRESH_S else None
+    activity = last.nodes if last else {}
     node_indexes = {node.node_id: index for index, node in enumerate(status.nodes)}
     counts = _count_replicas(status)
     state["cluster"] = {
@@ -60,18 +63,16 @@ def page_state(
         "security": asdict(security_of(status)),
         "is_paused": status.shape is not None and status.shape.is_paused,
         "takes_changes": poll.problem is None and status.shape is not None,
-        "moves": status.shape.moves if status.shape else 0,
+        "moves": status.shape.moves if status.shape else None,
         "waiting": status.shape.waiting if status.shape else "",
     }
     state["nodes"] = [
-        _node_record(status, node, last.nodes.get(node.node_id) if last else None, counts)
+        {
+            "state": poll.state_of(node),
+            **_node_record(status, node, activity.get(node.node_id), counts),
+        }
         for node in status.nodes
     ]
-    for node in state["nodes"]:
-        if poll.problem is not None:
-            node["state"] = "down"
-        elif node["state"] == "up" and node["name"] in poll.draining:
-            node["state"] = "draining"
     state["callers"] = [_caller_record(each) for each in poll.callers]
     state["callers_problem"] = poll.callers_problem
     state["partitions"] = [_partition_row(group, node_indexes) for group in status.partitions]
@@ -83,8 +84,14 @@ def page_state(
             "keys": hot_keys_to_json(spot.keys),
         }
         for spot in status.hot_spots
+        if poll.problem is None
     ]
     return state
+
+
+def shown_intervals(intervals: Iterable[ClusterActivity], now_s: float) -> list[ClusterActivity]:
+    """Returns the intervals that lie within the last quarter of an hour."""
+    return [each for each in intervals if each.at_s - each.duration_s >= now_s - _SHOWN_S]
 
 
 def chart_rows(intervals: Iterable[ClusterActivity], after_s: float) -> list[list[float | None]]:
@@ -104,7 +111,7 @@ def chart_rows(intervals: Iterable[ClusterActivity], after_s: float) -> list[lis
             ),
         ]
         for interval in intervals
-        if interval.at_s > after_s
+        if round(interval.at_s, 3) > after_s
     ]
 
 
@@ -112,7 +119,7 @@ def hot_keys_to_json(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
     """Converts hot keys to JSON, each key both as display text and URL-encoded for queries."""
     return [
         {
-            "text": to_cell(each.key[:_KEY_BYTES_SHOWN]) + "…" * (len(each.key) > _KEY_BYTES_SHOWN),
+            "text": _shown_key(each.key),
             "query": quote(each.key, safe=""),
             "partition": each.partition,
             "per_s": round(each.per_s, 1),
@@ -120,6 +127,14 @@ def hot_keys_to_json(keys: Iterable[HotKey]) -> list[dict[str, Any]]:
         }
         for each in keys
     ]
+
+
+def _shown_key(key: bytes) -> str:
+    """Returns `key` as text. A long key keeps both ends, because related keys differ at the end."""
+    if len(key) <= _KEY_BYTES_SHOWN:
+        return to_cell(key)
+    half = _KEY_BYTES_SHOWN // 2
+    return f"{to_cell(key[:half])}…{to_cell(key[-half:])}"
 
 
 def _caller_record(caller: Caller) -> dict[str, Any]:
@@ -163,7 +178,6 @@ def _node_record(
     return {
         "name": node.node_id,
         "address": node.address,
-        "state": node_state(status, node),
         "notes": [*notes, *(node.warnings or ())],
         "zone": placement.zone if placement else "",
         "leads": counts.leads[node.node_id],

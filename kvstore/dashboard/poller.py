@@ -7,7 +7,6 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from kvstore.client.admin.health import Severity, summarize_health
 from kvstore.dashboard.event_log import EventLog
 from kvstore.dashboard.observer import ClusterObserver, PollResult
 
@@ -25,11 +24,12 @@ class Poller:
     def __init__(self, observer: ClusterObserver) -> None:
         self.observer: Final = observer
         self.event_log: Final = EventLog()
+        self.latest: PollResult | None = None
+        """The last poll that needed no second look, or got one. None before the first."""
         self.poll_count = 0
         """The number of polls so far."""
         self.is_idle = False
         """Whether no page is open."""
-        self._severity = Severity.UNKNOWN
         self._last_request_s = time.monotonic()
         self._page_requested: Final = asyncio.Event()
 
@@ -42,7 +42,8 @@ class Poller:
         """Polls until cancelled."""
         while True:
             began_s = time.monotonic()
-            self.event_log.record_poll(await self._poll_confirmed())
+            self.latest = await self._poll_confirmed()
+            self.event_log.record_poll(self.latest)
             self.poll_count += 1
             await asyncio.sleep(max(_INTERVAL_S / 4, began_s + _INTERVAL_S - time.monotonic()))
             if time.monotonic() - self._last_request_s > _OPEN_FOR_S:
@@ -55,12 +56,9 @@ class Poller:
         leader may seem to have none, and a busy node may respond late.
         """
         poll = await self.observer.poll()
-        severity = _severity_of(poll)
-        if severity.is_worse_than(self._severity):
+        if self.latest and poll.verdict.mood.is_worse_than(self.latest.verdict.mood):
             await asyncio.sleep(_RECHECK_DELAY_S)
             poll = await self.observer.poll()
-            severity = _severity_of(poll)
-        self._severity = severity
         return poll
 
     async def _wait_for_page(self) -> None:
@@ -70,7 +68,3 @@ class Poller:
             async with asyncio.timeout(_IDLE_INTERVAL_S):
                 await self._page_requested.wait()
         self.is_idle = False
-
-
-def _severity_of(poll: PollResult) -> Severity:
-    return summarize_health(poll.status, poll.problem).mood

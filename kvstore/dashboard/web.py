@@ -1,14 +1,17 @@
-"""The dashboard's HTTP limits, security headers and JSON responses."""
+"""The dashboard's HTTP limits, security headers and responses."""
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Awaitable, Callable, Mapping
+from html import escape
 from http import HTTPStatus
 from typing import Any, Final
 
 from kvstore.net.http1 import HttpRequest, HttpResponse, HttpServer
 
+HTML_TYPE: Final = "text/html; charset=utf-8"
 _HEAD_BYTES_MAX: Final = 32 << 10
 """The size limit of a request's head. It fits a 4,096-byte key, which URL encoding may triple."""
 _TIMEOUT_S: Final = 20.0
@@ -36,6 +39,26 @@ def json_response(record: Mapping[str, Any], status: HTTPStatus = HTTPStatus.OK)
 def error_response(status: HTTPStatus, reason: str) -> HttpResponse:
     """Returns an error response with the reason as JSON."""
     return json_response({"problem": reason}, status)
+
+
+def for_people(response: HttpResponse) -> HttpResponse:
+    """Turns a result of `error_response` into a page, and returns any other response unchanged."""
+    if response.status < HTTPStatus.BAD_REQUEST:
+        return response
+    reason = json.loads(response.body)["problem"]
+    text = re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(f"{reason[0].upper()}{reason[1:]}."))
+    page = (
+        '<!doctype html><html lang="en"><meta name="color-scheme" content="light dark">'
+        '<meta name="viewport" content="width=device-width"><title>kvstore</title>'
+        f"<main><h1>The dashboard cannot show this page</h1><p>{text}</p></main>"
+    )
+    return HttpResponse(response.status, page.encode(), HTML_TYPE)
+
+
+def forward_to(path: str) -> HttpResponse:
+    """Returns a page that leads to `path`, at the host and the port that the browser has used."""
+    page = f'<!doctype html><meta http-equiv="refresh" content="0; url={path}">'
+    return HttpResponse(HTTPStatus.OK, page.encode(), HTML_TYPE)
 
 
 def create_site(handler: Callable[[HttpRequest], Awaitable[HttpResponse]]) -> HttpServer:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
@@ -38,6 +39,15 @@ class CannedClient:
         self.late = ""
         """A node that appears to be down in the next poll only."""
         self.changes: list[tuple[str, str]] = []
+        self.hot = [
+            HotKey(key, PartitionId(place), 800 / (place + 1), 0.5 / (place + 1))
+            for place, key in enumerate(KEYS)
+        ]
+        self.busy: int | None = None
+        """The partition that gets all the load at present, if any."""
+        self.refusals: Counter[str] = Counter()
+        """How many requests each node has refused, by reason."""
+        self._done_by_partition: Counter[int] = Counter()
         self._began_s = time.monotonic() - 300
 
     async def reshape(self, change: str, node_id: str, *, timeout_s: float) -> bool:
@@ -56,6 +66,8 @@ class CannedClient:
     async def node_metrics(self, *, timeout_s: float) -> tuple[NodeMetrics, ...]:
         if self.found is None:
             raise Unavailable("nobody answers")
+        if self.busy is not None:
+            self._done_by_partition[self.busy] += 100_000
         return tuple(
             self._metrics(node.node_id, place)
             if node.is_reachable
@@ -70,10 +82,10 @@ class CannedClient:
         return tuple(Caller(name, name, "app", "10.0.0.9", 9, 9, 9, 9, 0.5) for name in NAMES)
 
     async def hot_keys(self, by: str, *, limit: int, timeout_s: float) -> tuple[HotKey, ...]:
-        return tuple(
-            HotKey(key, PartitionId(place), 800 / (place + 1), 0.5 / (place + 1))
-            for place, key in enumerate(KEYS)
-        )
+        return tuple(self.hot)
+
+    async def locate(self, key: bytes) -> None:
+        pass
 
     def _metrics(self, name: NodeId, place: int) -> NodeMetrics:
         """Returns counters that have grown at oscillating rates since the start."""
@@ -96,6 +108,11 @@ class CannedClient:
             f"process_cpu_seconds_total {passed_s * (0.3 + place % 7 / 50)}",
             f"process_resident_memory_bytes {(180 + place) << 20}",
             f"kvstore_connections {70 + place}",
+            *(f'kvstore_refusals_total{{reason="{why}"}} {n}' for why, n in self.refusals.items()),
+            *(
+                f'kvstore_partition_operations_total{{partition="{each}",operation="read"}} {n}'
+                for each, n in self._done_by_partition.items()
+            ),
         ]
         return NodeMetrics(name, None, parse_metrics("\n".join(lines)))
 

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
-import subprocess
-import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -18,69 +14,28 @@ from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.client.admin.hot_keys import HotKey, HotSpot, advice_on
 from kvstore.dashboard.guards import Secrets
 from kvstore.local.ports import free_ports
+from tests.dashboard.browsing import (
+    confirm_first_change,
+    dashboard,
+    look_up,
+    node_states,
+    wait_for_headline,
+    wait_for_text,
+)
 from tests.dashboard.canned import KEYS, CannedClient, served
 from tests.dashboard.clusters import NODE_SHAPE, cluster_of
-from tools.browser import Browser, Page, find_chromium
+from tools.browser import Browser, Page
 
-pytestmark = [
-    pytest.mark.process,
-    pytest.mark.skipif(find_chromium() is None, reason="there is no chromium (apt: chromium)"),
-]
+pytestmark = pytest.mark.process
 
 HOSTILE = "<img src=x onerror=alert(1)>{tag}"
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    chromium = find_chromium()
-    assert chromium is not None
-    with Browser(chromium) as running:
-        yield running
-
-
-@contextmanager
-def dashboard(
-    endpoints: str, *more: str, listen: str = ""
-) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """Starts `kvstore dashboard`, and yields the process and the address that it prints."""
-    listen = listen or f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
-    command = ["dashboard", "--no-browser", "--allow-changes", "--listen", listen, *more]
-    with subprocess.Popen(
-        [sys.executable, "-m", "kvstore", *command, "--endpoints", endpoints],
-        env={name: value for name, value in os.environ.items() if "KVSTORE" not in name},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as running:
-        assert running.stdout is not None
-        try:
-            yield running, running.stdout.readline().strip()
-        finally:
-            running.kill()
-
-
-@pytest.fixture(scope="module")
 def page(browser: Browser, cluster: LocalCluster) -> Iterator[Page]:
-    with dashboard(cluster.endpoints) as (_, address):
-        opened = browser.open(address)
+    with dashboard(cluster.endpoints) as (_, address), browser.open(address) as opened:
         wait_for_headline(opened, "All is well")
         yield opened
-
-
-def wait_for_headline(page: Page, sentence: str, within_s: float = 15.0) -> None:
-    """Waits until the page's headline contains `sentence`."""
-    page.until(f"document.querySelector('h1').innerText.includes({json.dumps(sentence)})", within_s)
-
-
-def wait_for_text(page: Page, selector: str, text: str) -> None:
-    found = f"document.querySelector({json.dumps(selector)}).innerText"
-    page.until(f"{found}.includes({json.dumps(text)})", 30)
-
-
-def look_up(page: Page, key: str) -> None:
-    page.run(f"document.getElementById('key').value = {json.dumps(key)}")
-    page.run("document.getElementById('key').dispatchEvent(new Event('input'))")
-    page.run("document.getElementById('lookup').requestSubmit()")
 
 
 def test_the_page_loads_and_contacts_no_other_host(page: Page) -> None:
@@ -157,9 +112,9 @@ def test_figures_are_marked_stale_while_the_cluster_is_paused(
         wait_for_headline(page, "None of the 3 nodes answers")
         page.until("document.body.classList.contains('is-old')")
         assert "Figures from" in page.text("#freshness")
-        wait_for_text(page, "#advice", "Unknown while no node answers")
+        wait_for_text(page, "#advice", "Unknown until the nodes report again")
         look_up(page, "key")
-        assert page.text("#explained") == "Asking the nodes …"
+        wait_for_text(page, "#explained", "None of the 3 nodes answers.")
     finally:
         for node in cluster.node_ids:
             cluster.resume(node)
@@ -182,8 +137,7 @@ def test_the_page_reconnects_after_a_restart_of_all_nodes(
 def test_the_command_ends_at_ctrl_c_and_the_page_says_so(
     browser: Browser, cluster: LocalCluster
 ) -> None:
-    with dashboard(cluster.endpoints) as (command, address):
-        page = browser.open(address)
+    with dashboard(cluster.endpoints) as (command, address), browser.open(address) as page:
         wait_for_headline(page, "All is well")
         command.send_signal(signal.SIGINT)
         assert command.wait(10) == 0
@@ -196,8 +150,10 @@ def test_the_command_ends_at_ctrl_c_and_the_page_says_so(
 def large(browser: Browser) -> Iterator[Page]:
     """64 nodes with 1,024 partitions."""
     canned = CannedClient(cluster_of(64, 1024, down="n7"))
-    with served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address:
-        page = browser.open(address)
+    with (
+        served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address,
+        browser.open(address) as page,
+    ):
         wait_for_headline(
             page, "n7 is down; nothing was lost; 48 partitions are served by 2 of 3 replicas"
         )
@@ -266,16 +222,20 @@ def test_the_theme_follows_the_system_until_the_user_chooses_one(large: Page) ->
 
 def test_commands_in_the_advice_are_shown_as_code(browser: Browser) -> None:
     canned = CannedClient(cluster_of(down="n1 n2"))
-    with served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address:
-        page = browser.open(address)
+    with (
+        served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address,
+        browser.open(address) as page,
+    ):
         page.until("document.querySelector('#more code')?.textContent == 'kvstore recover'")
         assert "`" not in page.text("#more")
 
 
 def test_no_sentence_follows_a_command_on_its_line(browser: Browser) -> None:
     canned = CannedClient(cluster_of(down="n2"))
-    with served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address:
-        page = browser.open(address)
+    with (
+        served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address,
+        browser.open(address) as page,
+    ):
         page.until("document.getElementById('more').innerText.includes('--dead')")
         assert "kvstore node remove n2 --dead\n" in page.text("#more")
 
@@ -284,31 +244,33 @@ def test_the_page_works_at_its_secret_address_to_which_the_ticket_leads(
     browser: Browser, cluster: LocalCluster
 ) -> None:
     secrets = Secrets(root="/root", changes="changes", ticket="/ticket")
-    with served(AsyncClient(cluster.endpoints), secrets=secrets) as address:
-        opened = browser.open(f"{address}ticket")
+    with (
+        served(AsyncClient(cluster.endpoints), secrets=secrets) as address,
+        browser.open(f"{address}ticket") as opened,
+    ):
         opened.until("location.pathname == '/root/'")
         opened.until("document.querySelectorAll('#nodes tbody tr').length == 3")
         assert opened.run("sessionStorage.getItem('kvstore-secret')") == "changes"
 
 
 def test_a_long_hash_tag_stays_text_within_the_page_and_its_key_is_explained_in_view(
-    browser: Browser, monkeypatch: pytest.MonkeyPatch
+    browser: Browser,
 ) -> None:
     tag = "`a` --force" + "W" * 1000
     keys = [HotKey(f"{{{tag}}}/{number}".encode(), 3, 10.0, 0.1) for number in range(6)]
     spot = HotSpot(3, 0.9, tuple(keys), advice_on(keys, 60, is_read=True))
     canned = CannedClient(replace(cluster_of(), hot_spots=(spot,)))
-    monkeypatch.setattr("tests.dashboard.canned.KEYS", [each.key for each in keys])
-    explained = {"partition": 3, "partitions": 16, "leader": "n1", "replicas": [], "reads": {}}
-    monkeypatch.setattr("kvstore.dashboard.server.explain", AsyncMock(return_value=explained))
-    with served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address:
-        page = browser.open(address, width=900, height=500)
+    canned.hot, canned.busy = keys, 3
+    with (
+        served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address,
+        browser.open(address, width=900, height=500) as page,
+    ):
         for place in ("#more", "#advice"):
             wait_for_text(page, place, "{`a` --force" + "W" * 29 + "…}")
             assert page.run(f"document.querySelectorAll('{place} code').length") == 0
         assert "averages over the last minute or two" in page.text("#advice")
         page.run("document.querySelector('#hot-keys button').click()")
-        wait_for_text(page, "#explained", "W… is in partition 3")
+        wait_for_text(page, "#explained", "W}/0 is in partition")
         page.until("document.querySelector('#explained p').getBoundingClientRect().bottom <= 500")
         assert page.run("document.documentElement.scrollWidth") <= 900
         assert page.run("hot.scrollWidth <= hot.clientWidth")
@@ -321,8 +283,10 @@ def test_a_drained_node_can_be_removed_and_is_not_up_while_the_cluster_lacks_a_m
     drained = replace(NODE_SHAPE, is_draining=True, votes=False)
     shape = replace(status.shape, nodes={**status.shape.nodes, "n3": drained})
     canned = CannedClient(replace(status, shape=shape))
-    with served(canned, secrets=Secrets(changes="secret")) as address:
-        page = browser.open(f"{address}#changes=secret")
+    with (
+        served(canned, secrets=Secrets(changes="secret")) as address,
+        browser.open(f"{address}#changes=secret") as page,
+    ):
         wait_for_headline(page, "n3 is empty, and can be removed")
         wait_for_text(page, "#nodes", "End drain")
         canned.found = replace(cluster_of(down="n1 n2"), shape=None)
@@ -338,19 +302,20 @@ def test_the_page_takes_a_new_secret_and_tells_a_new_cluster_from_an_outage(
     with ExitStack() as first, ExitStack() as running:
         cluster = first.enter_context(LocalCluster(nodes=1, partitions=1, base_port=port))
         with dashboard(cluster.endpoints, listen=f"127.0.0.1:{listen}") as (_, address):
-            page = browser.open(address)
+            page = running.enter_context(browser.open(address))
             wait_for_text(page, "#balance-changes", "Pause balance")
         _, address = running.enter_context(
             dashboard(cluster.endpoints, listen=f"127.0.0.1:{listen}")
         )
+        page.until("performance.getEntriesByType('navigation')[0]?.type == 'reload'")
         page.run(f"location.href = {json.dumps(address)}")
         page.until("location.hash == ''")
-        page.run("document.querySelector('#balance-changes button').click()")
-        page.run("document.getElementById('confirm-yes').click()")
+        confirm_first_change(page)
         wait_for_text(page, "#changed", "Rebalancing is paused")
         first.close()
         with LocalCluster(nodes=1, partitions=1, base_port=port):
             wait_for_headline(page, "Another cluster runs here now", 30)
+            assert node_states(page) == ["unknown"]
 
 
 def test_an_admin_sees_callers_and_scans_on_a_cluster_with_tls_and_users(browser: Browser) -> None:
@@ -360,8 +325,7 @@ def test_an_admin_sees_callers_and_scans_on_a_cluster_with_tls_and_users(browser
             kv.put_many({f"report/{number}": "" for number in range(500)})
             kv.count(prefix="report/")
         login = f"--tls-ca={tls.ca}", f"--tls-cert={tls.cert}", f"--tls-key={tls.key}"
-        with dashboard(cluster.endpoints, *login) as (_, address):
-            page = browser.open(address)
+        with dashboard(cluster.endpoints, *login) as (_, address), browser.open(address) as page:
             wait_for_text(page, "#callers", HOSTILE)
             assert page.text("#callers tbody td:nth-child(3)") == "admin"
             page.run("document.getElementById('hot-by').value = 'scans'")

@@ -56,7 +56,7 @@ def add_explain(parser: Parser) -> None:
     Prints the key's hash and partition, what each replica of that partition has applied, and for
     each level of consistency the nodes that could answer a read now. If the key is a held lock,
     the command shows it as kvstore locks does. The key need not exist. A node appears as down if it
-    does not respond within a second.
+    does not respond within a second, and with its state if it responds but serves no keys.
 
     examples:
       kvstore explain greeting

@@ -125,6 +125,6 @@ def describe_hot_spot(spot: HotSpot, partitions: int) -> str:
     keys = ", ".join(f"{shortened(each.key)} ({each.per_s:.0f}/s)" for each in spot.keys)
     hottest = f"; hottest keys: {keys}" if keys else ""
     return (
-        f"partition {spot.partition} does {spot.share:.0%} of all operations, and a fair share is"
-        f" {1 / partitions:.0%}{hottest}; what helps: {spot.advice}"
+        f"partition {spot.partition} did {spot.share:.0%} of all operations in the last minute or"
+        f" two, and a fair share is {1 / partitions:.0%}{hottest}; what helps: {spot.advice}"
     )

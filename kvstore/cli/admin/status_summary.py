@@ -51,7 +51,7 @@ def problems(status: ClusterStatus) -> Iterator[str]:
 
 
 def health_state(node: NodeStatus) -> str:
-    """Returns the node's state for scripts: "rejoining", "late", "down", "full" or "up"."""
+    """Returns the node's state for scripts: "full", "up", or why it gave no status."""
     return unreachable_state(node) if node.problem else "full" if node.short_of_space else "up"
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from kvstore.client.admin.callers import Caller
-from kvstore.client.admin.health import HealthSummary, node_state
+from kvstore.client.admin.health import HealthSummary
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.security import SecuritySummary, security_of
 from kvstore.client.admin.status import ClusterStatus, NodeStatus
@@ -27,7 +27,7 @@ class NodeFigures:
     node: str
     address: str
     state: str
-    """One of up, joining, draining, down, late, rejoining, full, unfit, degraded or overloaded."""
+    """A `NodeState`."""
     leads: int
     """The number of partitions that the node leads."""
     lag: int
@@ -49,16 +49,7 @@ class NodeFigures:
     @property
     def is_healthy(self) -> bool:
         """Whether the node needs no attention."""
-        return self.state not in {
-            "down",
-            "late",
-            "rejoining",
-            "outdated",
-            "full",
-            "unfit",
-            "degraded",
-            "overloaded",
-        }
+        return self.state in {"up", "joining", "draining"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +109,7 @@ def build_frame(
     node_activity = interval.nodes if interval else {}
     leads = Counter(group.leader for group in status.partitions)
     nodes = [
-        _node_figures(status, node, leads[node.node_id], node_activity.get(node.node_id))
+        _node_figures(poll, status, node, leads[node.node_id], node_activity.get(node.node_id))
         for node in status.nodes
     ]
     partitions = [
@@ -162,13 +153,17 @@ def _mark_unreachable(status: ClusterStatus, problem: str) -> ClusterStatus:
 
 
 def _node_figures(
-    status: ClusterStatus, node: NodeStatus, leads: int, activity: NodeActivity | None
+    poll: PollResult,
+    status: ClusterStatus,
+    node: NodeStatus,
+    leads: int,
+    activity: NodeActivity | None,
 ) -> NodeFigures:
     lags = ((group.lag or {}).get(node.node_id, 0) for group in status.partitions)
     figures = NodeFigures(
         node.node_id,
         node.address,
-        node_state(status, node),
+        poll.state_of(node),
         leads,
         max(lags, default=0),
         node.free_bytes or None,

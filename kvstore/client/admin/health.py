@@ -7,11 +7,13 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from statistics import mode
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import (
+    denies_access,
     halted_groups,
+    is_frozen,
     is_outdated,
     nodes_without_zone,
     outdated_warnings,
@@ -23,6 +25,7 @@ from kvstore.cluster.errors import (
     FOREIGN_DATA,
     FROZEN_ADVICE,
     NO_INODES,
+    NO_MAJORITY_ADVICE,
     OUTDATED_COPY,
     RECOVERED_TWICE,
     SWITCHOVER,
@@ -38,6 +41,22 @@ OVERLOAD_ADVICE: Final = (
     "new transactions, listings and locks wait, and some may be refused. Find the busiest callers"
     " with `kvstore hot --callers`, or add nodes"
 )
+NodeState = Literal[
+    "down",
+    "late",
+    "rejoining",
+    "unknown",
+    "outdated",
+    "frozen",
+    "full",
+    "degraded",
+    "unfit",
+    "overloaded",
+    "draining",
+    "joining",
+    "up",
+]
+"""The states of a node that people see (docs/operate/monitoring.md)."""
 _NAMED_MAX: Final = 3
 _BEHIND_FROM_ENTRIES: Final = 2_000
 """A follower that lags by this many log entries is reported as catching up."""
@@ -59,7 +78,7 @@ class Severity(StrEnum):
     TROUBLE = "trouble"
     """Some keys cannot be read or written."""
     UNKNOWN = "unknown"
-    """No node responds."""
+    """No node responds, or nodes deny access."""
 
     def is_worse_than(self, other: Severity) -> bool:
         """Returns whether this is more severe than `other`."""
@@ -84,7 +103,7 @@ def summarize_health(
     `is_refused` means that the nodes denied this user access.
     """
     if is_refused:
-        return HealthSummary(Severity.UNKNOWN, "The cluster denies you access", (problem or "",))
+        return _summarize_denial("The cluster denies you access", problem or "")
     if status is None or problem is not None:
         return _summarize_no_response(status, problem)
     found = (
@@ -100,6 +119,10 @@ def summarize_health(
     return HealthSummary(
         Severity.WARNING, "The nodes differ in their security", (*differences, *found.more)
     )
+
+
+def _summarize_denial(sentence: str, problem: str) -> HealthSummary:
+    return HealthSummary(Severity.UNKNOWN, sentence, (f"{problem[:1].upper()}{problem[1:]}",))
 
 
 def _summarize_recovery(status: ClusterStatus) -> HealthSummary | None:
@@ -135,6 +158,8 @@ def _summarize_outdated(status: ClusterStatus) -> HealthSummary | None:
 
 
 def _summarize_availability(status: ClusterStatus) -> HealthSummary:
+    if denial := next((node.problem for node in status.nodes if denies_access(node)), None):
+        return _summarize_denial(_describe_down_nodes(status), denial)
     halted = partitions_without_majority(status)
     is_heard = [node.is_heard for node in status.nodes if not node.is_reachable]
     if (halted and status.slow_nodes) or (is_heard and all(is_heard)):
@@ -155,14 +180,13 @@ def unreachable_nodes(status: ClusterStatus) -> list[NodeId]:
     return [node.node_id for node in status.nodes if not node.is_reachable]
 
 
-def node_state(status: ClusterStatus, node: NodeStatus) -> str:
-    """Returns the most urgent of a node's states: "down", "late", "rejoining", "outdated", "full",
-    "degraded" (its links are faulty), "unfit" (to lead), "overloaded", "draining", "joining" or
-    "up"."""
+def node_state(status: ClusterStatus, node: NodeStatus) -> NodeState:
+    """Returns the most urgent of a node's states."""
     if not node.is_reachable:
         return unreachable_state(node)
-    troubles = {
+    troubles: dict[NodeState, object] = {
         "outdated": is_outdated(node),
+        "frozen": is_frozen(node),
         "full": node.short_of_space,
         "degraded": node.node_id in status.badly_linked_nodes,
         "unfit": node.unfit_reason,
@@ -174,7 +198,7 @@ def node_state(status: ClusterStatus, node: NodeStatus) -> str:
     return (status.shape and membership_change(status.shape, node)) or "up"
 
 
-def membership_change(placement: Shape, node: NodeStatus) -> str | None:
+def membership_change(placement: Shape, node: NodeStatus) -> Literal["draining", "joining"] | None:
     """Returns "draining" or "joining", or None for an ordinary member."""
     own = placement.nodes.get(node.node_id)
     if own is None:
@@ -184,14 +208,31 @@ def membership_change(placement: Shape, node: NodeStatus) -> str | None:
     return "joining" if own.partitions == own.coming and not placement.is_settled else None
 
 
-def unreachable_state(node: NodeStatus) -> str:
-    """Returns the state of a node that did not respond: "rejoining", "late" or "down"."""
+def unreachable_state(node: NodeStatus) -> NodeState:
+    """Returns the state of a node that gave no status: "unknown", "rejoining", "late" or "down"."""
+    if denies_access(node):
+        return "unknown"
     return "rejoining" if node.is_rejoining else "late" if node.is_heard else "down"
 
 
 def partitions_without_majority(status: ClusterStatus) -> int:
     """Counts the partitions that have lost their majority."""
     return sum(group != META_GROUP for group in halted_groups(status))
+
+
+def unconfirmed_partitions(status: ClusterStatus) -> int:
+    """Counts the partitions for which no leader confirms a majority that can take writes."""
+    return sum(group != META_GROUP for group in status.survival.unavailable)
+
+
+def advice_on_majority(status: ClusterStatus) -> str:
+    """Says what to do about a cluster that lacks a majority."""
+    outdated = [node.node_id for node in status.nodes if is_outdated(node)]
+    if not outdated:
+        return NO_MAJORITY_ADVICE
+    return (
+        f"follow the advice on the outdated data of {_format_names(outdated)} in `kvstore status`"
+    )
 
 
 def describe_survival(status: ClusterStatus) -> str:
@@ -345,25 +386,40 @@ def _summarize_slow_nodes(status: ClusterStatus) -> HealthSummary:
 
 
 def _summarize_nodes_down(status: ClusterStatus) -> HealthSummary:
-    silent = _stopped_nodes(status)
-    electing = _describe_elections(status)
-    usable = "All keys can be read and written."
-    if electing:
-        usable = "Their reads and writes wait a moment."
-    rest = electing or _describe_degraded(status) or "no partition lacks a replica"
-    advice = "Start these nodes again, and they catch up automatically."
-    if not silent:
-        advice = "A node that rejoins copies its data from the others."
-    elif len(silent) == 1:
-        advice = (
-            f"Start {silent[0]} again, and it catches up automatically. If it will not come back:"
-            f" {_replacement_advice(status, silent[0])}"
-        )
+    rest = (
+        _describe_elections(status) or _describe_degraded(status) or "no partition lacks a replica"
+    )
     return HealthSummary(
         Severity.WARNING,
         f"{_describe_down_nodes(status)}; nothing was lost; {rest}",
-        (usable, advice, *_link_sentences(status)),
+        (_describe_usable(status), *_advice_on_down_nodes(status), *_link_sentences(status)),
     )
+
+
+def _describe_usable(status: ClusterStatus) -> str:
+    """Says what clients can do while all partitions have a majority of running nodes."""
+    if _describe_elections(status):
+        return "Their reads and writes wait a moment."
+    if unconfirmed_partitions(status):
+        return "Some reads and writes may wait or fail."
+    return "All keys can be read." if status.read_only else "All keys can be read and written."
+
+
+def _advice_on_down_nodes(status: ClusterStatus) -> Iterator[str]:
+    """Yields what to do about the nodes that do not respond. A command ends its piece of advice."""
+    stopped, drained = _stopped_nodes(status), _drained_nodes(status)
+    needed = [name for name in stopped if name not in drained]
+    if not stopped:
+        yield "A node that rejoins copies its data from the others."
+    elif len(needed) == 1:
+        yield (
+            f"Start {needed[0]} again, and it catches up automatically. If it will not come back:"
+            f" {_replacement_advice(status, needed[0])}"
+        )
+    elif needed:
+        yield f"Start {_format_names(needed)} again, and they catch up automatically."
+    for name in [each for each in stopped if each in drained][:_NAMED_MAX]:
+        yield f"{name} is empty, and can be removed: kvstore node remove {name}"
 
 
 def _replacement_advice(status: ClusterStatus, dead: NodeId) -> str:
@@ -416,16 +472,14 @@ def _summarize_all_reachable(status: ClusterStatus) -> HealthSummary:
         *_underreplication_warnings(status),
     ]
     notices, in_progress = [*_notices(status)], [*_background_work(status)]
+    more = [sentence for _, sentence in notices]
     if troubles:
+        meanwhile = [f"Meanwhile, {'; '.join(in_progress)}."] if in_progress else []
         return HealthSummary(
-            Severity.WARNING,
-            troubles[0],
-            (*troubles[1:], *(sentence for _, sentence in notices), shape),
+            Severity.WARNING, troubles[0], (*troubles[1:], *more, *meanwhile, shape)
         )
-    if notices:
-        (first, _), more = notices[0], tuple(sentence for _, sentence in notices)
-        return HealthSummary(Severity.NOTICE, f"All is well; {first}", (*more, shape))
-    return HealthSummary(Severity.GOOD, "; ".join(["All is well", *in_progress]), (shape,))
+    headline = "; ".join(["All is well", *(phrase for phrase, _ in notices[:1]), *in_progress])
+    return HealthSummary(Severity.NOTICE if notices else Severity.GOOD, headline, (*more, shape))
 
 
 def describe_faulty_links(status: ClusterStatus, node: NodeId | None = None) -> str:
@@ -522,7 +576,7 @@ def _notices(status: ClusterStatus) -> Iterator[tuple[str, str]]:
     for name, advice in disk_bound_nodes(status).items():
         yield f"{name} waits for its disk", f"{name} {advice}."
     for spot in status.hot_spots:
-        busy = f"artition {spot.partition} does {spot.share:.0%} of all operations"
+        busy = f"artition {spot.partition} recently did {spot.share:.0%} of all operations"
         yield f"p{busy}", f"P{busy}. What helps: {spot.advice}."
 
 
@@ -533,8 +587,8 @@ def _background_work(status: ClusterStatus) -> Iterator[str]:
         yield f"{_format_names([*behind])} {'catches' if len(behind) == 1 else 'catch'} up"
     if status.shape is None:
         return
-    leaving = {name: own for name, own in status.shape.nodes.items() if own.is_draining}
-    empty = [name for name, own in leaving.items() if not (own.partitions or own.votes)]
+    leaving = [name for name, own in status.shape.nodes.items() if own.is_draining]
+    empty = _drained_nodes(status)
     if draining := [name for name in leaving if name not in empty]:
         yield f"{_format_names(draining)} {'is' if len(draining) == 1 else 'are'} draining"
     if empty:
@@ -542,6 +596,14 @@ def _background_work(status: ClusterStatus) -> Iterator[str]:
         yield f"{_format_names(empty)} {verb} empty, and can be removed"
     if status.shape.moves:
         yield "partitions move between nodes"
+
+
+def _drained_nodes(status: ClusterStatus) -> list[NodeId]:
+    """Returns the nodes whose drain is complete."""
+    nodes = status.shape.nodes if status.shape else {}
+    return [
+        name for name, own in nodes.items() if own.is_draining and not (own.partitions or own.votes)
+    ]
 
 
 def _describe_down_nodes(status: ClusterStatus) -> str:
@@ -555,15 +617,15 @@ def _describe_down_nodes(status: ClusterStatus) -> str:
         phrases.append(
             f"{_format_names(waiting)} {'waits' if len(waiting) == 1 else 'wait'} to rejoin"
         )
+    if denying := [node.node_id for node in status.nodes if denies_access(node)]:
+        verb = "denies" if len(denying) == 1 else "deny"
+        phrases.append(f"{_format_names(denying)} {verb} you access")
     return "; ".join(phrases)
 
 
 def _stopped_nodes(status: ClusterStatus) -> list[NodeId]:
-    return [
-        node.node_id
-        for node in status.nodes
-        if not (node.is_reachable or node.is_rejoining or node.is_heard)
-    ]
+    silent = (node for node in status.nodes if not node.is_reachable)
+    return [node.node_id for node in silent if unreachable_state(node) == "down"]
 
 
 def _format_names(names: Sequence[str], conjunction: str = "and") -> str:

@@ -1,7 +1,7 @@
 // The programs that cause the load. Callers choose their own names, so these stay plain text.
 
-import { byId, el, setAttribute, setChildren, setText } from "./dom.js";
-import { bytes, number, percent } from "./format.js";
+import { byId, el, setAttribute, setChildren, setProse, setText } from "./dom.js";
+import { NOT_KNOWN, bytes, number, percent } from "./format.js";
 
 const COLUMNS = [
   ["Program", (caller) => caller.program || "–", "name"],
@@ -31,6 +31,6 @@ const fill = (row, caller) =>
 
 export const showCallers = ({ callers, callers_problem: problem, is_silent: isSilent }) => {
   setChildren(body, callers, () => el("tr", {}, ...cells("td")), fill);
-  const none = isSilent ? "Unknown while no node answers." : "Nobody has called.";
-  setText(byId("callers-note"), problem ?? (callers.length ? "" : none));
+  const none = isSilent ? NOT_KNOWN : "Nobody has called.";
+  setProse(byId("callers-note"), problem ?? (callers.length ? "" : none));
 };

@@ -1,10 +1,11 @@
 // Changes, for dashboards that were started with --allow-changes. Each one asks first.
 
-import { byId, el, setChildren, setText } from "./dom.js";
+import { byId, el, setChildren, setProse, setText } from "./dom.js";
 import { isOut, time } from "./format.js";
 
 const HEADER = "X-Kvstore-Secret";
 const KEPT = "kvstore-secret";
+const TIMEOUT_MS = 25000;
 
 // The secret is in the address that the command prints. It leaves the address bar at once.
 let secret = null;
@@ -83,30 +84,46 @@ const buttons = (parent, offers) => {
   });
 };
 
+const dialog = byId("confirm");
+let isUnderWay = false;
+
+// A change that was sent cannot be called off, so its dialog stays until the outcome is known.
+dialog.addEventListener("close", () => isUnderWay && dialog.showModal());
+
+const setUnderWay = (value) => {
+  isUnderWay = byId("confirm-yes").disabled = byId("confirm-no").disabled = value;
+  dialog.closedBy = value ? "none" : "closerequest";
+  setText(byId("confirm-progress"), value ? "Waiting for the cluster …" : "");
+  setProse(byId("confirm-problem"), "");
+};
+
 const confirm = (offer) => {
   setText(byId("confirm-title"), offer.title);
   setText(byId("confirm-text"), offer.text);
-  setText(byId("confirm-problem"), "");
+  setText(byId("confirm-no"), "Leave it");
   setText(byId("confirm-yes"), offer.label);
-  byId("confirm-yes").disabled = false;
+  setUnderWay(false);
   byId("confirm-yes").onclick = () => make(offer);
-  byId("confirm").showModal();
+  dialog.showModal();
 };
 
 const make = async ({ change, node }) => {
-  byId("confirm-yes").disabled = true;
-  let answer;
-  try {
-    const body = JSON.stringify({ change, node });
-    const headers = { [HEADER]: secret, "Content-Type": "application/json" };
-    answer = await (await fetch("change", { method: "POST", headers, body })).json();
-  } catch {
-    answer = { problem: "The dashboard did not answer." };
-  }
-  byId("confirm-yes").disabled = false;
-  if (answer.problem) setText(byId("confirm-problem"), answer.problem);
-  else {
-    byId("confirm").close();
+  setUnderWay(true);
+  const answer = await fetch("change", {
+    method: "POST",
+    headers: { [HEADER]: secret, "Content-Type": "application/json" },
+    body: JSON.stringify({ change, node }),
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  })
+    .then((response) => response.json())
+    .catch(() => ({ problem: "The dashboard did not answer. The change may have been made." }));
+  setUnderWay(false);
+  if (answer.problem) {
+    setProse(byId("confirm-problem"), answer.problem);
+    setText(byId("confirm-no"), "Close");
+    byId("confirm-no").focus();
+  } else {
+    dialog.close();
     setText(byId("changed"), `${time(Date.now() / 1000)}: ${answer.done}.`);
   }
 };

@@ -3,6 +3,8 @@
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 const NONE = "–";
 
+export const NOT_KNOWN = "Unknown until the nodes report again.";
+
 export const number = (value) => {
   if (value === null || value === undefined) return NONE;
   if (value >= 1e6) return `${(value / 1e6).toFixed(1)} M`;
@@ -49,4 +51,4 @@ export const time = (seconds, withSeconds = true) =>
 export const count = (value, one, many) => `${number(value)} ${value === 1 ? one : many}`;
 
 // Whether a node in this state serves none of its partitions.
-export const isOut = (state) => state === "down" || state === "rejoining";
+export const isOut = (state) => ["down", "rejoining", "outdated", "frozen"].includes(state);

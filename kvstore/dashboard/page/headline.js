@@ -13,6 +13,16 @@ const SIGNS = {
   unknown: "M4 21h40v6H4z",
 };
 const NAMES = { good: "", notice: "", warning: "! ", trouble: "× ", unknown: "? " };
+const LOSSES = {
+  gone: [
+    "This page has lost its server",
+    "`kvstore dashboard` has exited, or cannot be reached. Start it again.",
+  ],
+  moved: [
+    "The dashboard has a new address",
+    "`kvstore dashboard` was started again. Open the new address that it has printed.",
+  ],
+};
 const OLD_AFTER_S = 4;
 
 let shown = null;
@@ -36,15 +46,15 @@ export const showHeadline = (state) => {
   setText(byId("cluster-facts"), cluster === null ? "" : facts(state));
 };
 
-// Called each second, whether there is anything new or not.
-export const showFreshness = (answered) => {
+// Called each second, whether there is anything new or not. `loss` is a key of LOSSES, if any applies.
+export const showFreshness = (loss) => {
   const age = (performance.now() - heardAt) / 1000;
-  const isLost = !answered && (shown === null || age > OLD_AFTER_S);
+  const isLost = loss !== undefined && (shown === null || age > OLD_AFTER_S);
   const isOld = isLost || (shown !== null && (shown.is_silent || age > 3 * OLD_AFTER_S));
   document.body.classList.toggle("is-old", isOld);
   if (isLost) {
-    const more = "`kvstore dashboard` has exited, or cannot be reached. Start it again.";
-    fill("unknown", "This page has lost its server", [more]);
+    const [sentence, advice] = LOSSES[loss];
+    fill("unknown", sentence, [advice]);
   } else if (askedInVain && shown !== null) {
     showHeadline(shown);
   }
@@ -69,6 +79,6 @@ const fill = (mood, sentence, more) => {
 
 const facts = ({ cluster, nodes }) => {
   const connections = nodes.reduce((sum, node) => sum + (node.connections ?? 0), 0);
-  const id = cluster.id.slice(0, 12);
-  return `cluster ${id} · ${number(connections)} connections · ${cluster.security.summary}`;
+  const known = [connections && `${number(connections)} connections`, cluster.security.summary];
+  return [`cluster ${cluster.id.slice(0, 12)}`, ...known.filter(Boolean)].join(" · ");
 };

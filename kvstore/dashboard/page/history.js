@@ -6,7 +6,7 @@ const KINDS = ["read", "write", "scan"];
 export const moments = [];
 
 // Takes rows of the server, and returns the end of the last one; null without any.
-export const addMoments = (rows) => {
+export const addMoments = (rows, now) => {
   for (const [at, took, refused, ...figures] of rows) {
     const moment = { at, from: at - took, refused };
     KINDS.forEach((kind, place) => {
@@ -15,7 +15,6 @@ export const addMoments = (rows) => {
     });
     moments.push(moment);
   }
-  const last = moments.at(-1);
-  while (moments.length && moments[0].at < last.at - KEPT_S) moments.shift();
-  return last?.at ?? null;
+  while (moments.length && moments[0].from < now - KEPT_S) moments.shift();
+  return moments.at(-1)?.at ?? null;
 };

@@ -2,7 +2,7 @@
 
 import { balanceButtons, missingSecret } from "./changes.js";
 import { byId, el, setAttribute, setChildren, setProse, setText } from "./dom.js";
-import { count, number, time } from "./format.js";
+import { count, duration, number, time } from "./format.js";
 
 const REASONS = {
   not_leader: "another node leads, so the client asks that one",
@@ -15,6 +15,7 @@ const REASONS = {
   behind: "a replica was too far behind",
   no_room: "the answer was too large, and is asked for again",
   denied: "the user may not do that",
+  read_only: "the keys are read-only",
 };
 
 export const setLines = (parent, lines) => setChildren(parent, lines, () => el("p"), setProse);
@@ -31,13 +32,15 @@ export const showEvents = (events) => {
   });
 };
 
+const describeMoves = (moves) => {
+  if (moves === null) return "Whether partitions move is unknown.";
+  if (moves === 0) return "No partition moves.";
+  return `${count(moves, "partition moves", "partitions move")} to other nodes.`;
+};
+
 export const showBalance = (state) => {
   const { cluster, nodes } = state;
-  const lines = [
-    cluster.moves
-      ? `${count(cluster.moves, "partition moves", "partitions move")} to other nodes.`
-      : "No partition moves.",
-  ];
+  const lines = [describeMoves(state.is_silent ? null : cluster.moves)];
   for (const node of nodes) {
     if (node.coming)
       lines.push(`${node.name} still receives ${count(node.coming, "partition", "partitions")}.`);
@@ -53,10 +56,12 @@ export const showBalance = (state) => {
   balanceButtons(byId("balance-changes"), cluster);
 };
 
-export const showRefusals = (refusals) => {
-  const found = Object.entries(refusals).filter(([, times]) => times > 0);
-  const lines = found.length
-    ? found.map(([reason, times]) => `${number(times)} × ${REASONS[reason] ?? reason}`)
-    : ["Nothing was refused in the last quarter of an hour."];
-  setLines(byId("refusals"), lines);
+// `observed` is how many seconds of the last quarter of an hour the dashboard has figures for.
+export const showRefusals = ({ refusals, observed_s: observed }) => {
+  const lines = Object.entries(refusals)
+    .filter(([, times]) => times > 0)
+    .map(([reason, times]) => `${number(times)} × ${REASONS[reason] ?? reason}`);
+  const when = `in the last ${duration(observed)} of observation`;
+  const title = lines.length ? `Refused ${when}:` : `Nothing was refused ${when}.`;
+  setLines(byId("refusals"), observed ? [title, ...lines] : ["Refusals are unknown."]);
 };

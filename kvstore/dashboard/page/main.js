@@ -15,23 +15,28 @@ import { showRing } from "./ring.js";
 const EVERY_MS = 1000;
 const TIMEOUT_MS = 5000;
 
+let run = "";
 let number = 0;
 let since = 0;
 
+// Returns the `state` if there is a new one, or the `loss` that keeps the page from getting any.
 const ask = async () => {
-  const answer = await fetch(`state?after=${number}&since=${since}`, {
+  const answer = await fetch(`state?run=${run}&after=${number}&since=${since}`, {
     signal: AbortSignal.timeout(TIMEOUT_MS),
   });
-  if (!answer.ok) throw new Error(`${answer.status}`);
-  return answer.status === 204 ? null : answer.json();
+  if (answer.status === 200) return { state: await answer.json() };
+  // The command was started again, perhaps for another cluster: nothing on this page still holds.
+  if (answer.status === 205) location.reload();
+  if (answer.ok) return {};
+  return { loss: [403, 404].includes(answer.status) ? "moved" : "gone" };
 };
 
 const show = (state) => {
-  number = state.number;
-  since = addMoments(state.moments) ?? since;
+  ({ run, number } = state);
+  since = addMoments(state.moments, state.at_s) ?? since;
   showHeadline(state);
   showEvents(state.events);
-  showRefusals(state.refusals);
+  showRefusals(state);
   if (state.cluster !== null) {
     byId("panels").dataset.state = "";
     offerChanges(state);
@@ -45,19 +50,18 @@ const show = (state) => {
   drawCharts(state);
 };
 
-const run = async () => {
+const follow = async () => {
   for (;;) {
-    const state = await ask().catch(() => undefined);
-    const answered = state !== undefined;
+    const { state, loss } = await ask().catch(() => ({ loss: "gone" }));
     try {
       if (state) show(state);
     } catch (problem) {
       reportError(problem); // the next answer may be shown
     }
-    showFreshness(answered);
+    showFreshness(loss);
     await new Promise((resolve) => setTimeout(resolve, EVERY_MS));
   }
 };
 
 prepareLookup();
-run();
+follow();

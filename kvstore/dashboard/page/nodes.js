@@ -1,14 +1,17 @@
 // The table of nodes.
 
 import { changeButtons } from "./changes.js";
-import { byId, el, setAttribute, setChildren, setText } from "./dom.js";
+import { byId, el, setAttribute, setChildren, setProse, setText } from "./dom.js";
 import { bytes, duration, milliseconds, number, percent } from "./format.js";
 import { COLOURED_NODES_MAX, showOfNode } from "./ring.js";
 
 const STATES = {
   down: "× down",
   rejoining: "… rejoining",
+  frozen: "× frozen",
+  outdated: "! outdated",
   full: "! full",
+  unknown: "? unknown",
   late: "? late",
   degraded: "! degraded",
   unfit: "! unfit",
@@ -92,8 +95,8 @@ export const showNodes = (state) => {
     setAttribute(name, "title", `${node.address}${node.zone ? `, zone ${node.zone}` : ""}`);
     COLUMNS.forEach(([, , show], column) => setText(cells[column], show(node)));
     const [notes, changes] = cells.slice(COLUMNS.length);
-    setText(notes.firstChild, node.notes.join("; "));
-    setAttribute(notes.firstChild, "title", node.notes.join("; "));
+    setProse(notes.firstChild, node.notes.join("; "));
+    setAttribute(notes.firstChild, "title", notes.textContent);
     changeButtons(changes, node);
   });
 };

@@ -84,7 +84,7 @@ export const showRing = (news) => {
   state = news;
   layout = layoutOf(state.partitions.length);
   setAttribute(ring, "aria-valuemax", layout.partitions - 1);
-  const down = state.nodes.map((node) => isOut(node.state) || state.is_silent);
+  const down = state.nodes.map((node) => isOut(node.state));
   const shape = JSON.stringify([state.partitions.map((each) => each.slice(0, 2)), down]);
   if (shape !== drawn) {
     drawn = shape;

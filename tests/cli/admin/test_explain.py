@@ -78,7 +78,7 @@ def test_a_leader_without_a_quorum_cannot_serve_linearizable_reads() -> None:
         "stale": (("n1",), None),
     }
     why = {level: read["why"] for level, read in found["reads"].items()}
-    assert "2 of 3 replicas have to confirm that and 1 answered" in why["linearizable"]
+    assert "2 of 3 replicas have to confirm that and 1 can" in why["linearizable"]
     assert "last 5 s" in why["stale"]
     assert [(m["role"], m["applied_index"], m["lag"]) for m in found["replicas"]] == [
         ("leader", 9, 0),

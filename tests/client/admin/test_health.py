@@ -69,7 +69,7 @@ SPOT = HotSpot(PartitionId(3), 0.6, (), "use finer tags")
         (
             replace(cluster_of(), hot_spots=(SPOT,)),
             Severity.NOTICE,
-            "All is well; partition 3 does 60% of all operations",
+            "All is well; partition 3 recently did 60% of all operations",
         ),
     ],
 )
