@@ -42,7 +42,7 @@ docs/internals/testing.md explains the methods. This is the list of suites.
 - Compatibility (`tests/compat`): public names, commands, messages, HTTP routes, metrics and JSON
   output of each release; its data; the results of 30 programs; a rolling upgrade under load.
 - Dashboard (`tests/dashboard`): the page in a real browser, beside a cluster that is killed, paused
-  and restarted.
+  and restarted; with every state of a node, at three widths, and from another host.
 - Backups (`tests/backup`): files cut at every byte, each bit flipped; backups during writes,
   compared with every revision.
 - Judge, checkers, reports (`tests/proof/judge`, `tests/proof/simulation/checkers`,

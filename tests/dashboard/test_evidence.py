@@ -149,7 +149,7 @@ async def test_a_lookup_reads_only_once_and_only_if_a_transaction_may_hold_the_k
     monkeypatch.setattr(
         "kvstore.client.explanation.holder_of", read := AsyncMock(return_value=None)
     )
-    about = dict.fromkeys(("n1", "n2", "n3"), {"open_transactions": int(is_open)})
+    about = {name: {"open_transactions": int(is_open)} for name in ("n1", "n2", "n3")}
     poll = poll_of(cluster_of(about=about))
     await look_up(Mock(locate=AsyncMock()), poll, b"key", is_repeated=is_repeated)
     assert read.await_count == (is_open and not is_repeated)

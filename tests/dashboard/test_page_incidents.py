@@ -47,9 +47,8 @@ def test_a_lookup_is_no_load_and_a_revoked_token_is_no_outage(
         look_up(page, "a key that the user may not read")
         wait_for_text(page, "#explained", "is in partition")
         for _ in range(2):
-            page.until(
-                f"document.getElementById('explained-at').innerText != '{page.text('#explained-at')}'"
-            )
+            before = page.text("#explained-at")
+            page.until(f"document.getElementById('explained-at').innerText != '{before}'")
         assert page.text("#refusals").startswith("Nothing was refused")
         assert page.text("#callers-note") == "Nobody has called."
 

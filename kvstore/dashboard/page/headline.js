@@ -46,7 +46,7 @@ export const showHeadline = (state) => {
   setText(byId("cluster-facts"), cluster === null ? "" : facts(state));
 };
 
-// Called each second, whether there is anything new or not. `loss` is a key of LOSSES, if any applies.
+// Called each second, even without news. `loss` is a key of LOSSES, if any applies.
 export const showFreshness = (loss) => {
   const age = (performance.now() - heardAt) / 1000;
   const isLost = loss !== undefined && (shown === null || age > OLD_AFTER_S);
