@@ -90,7 +90,7 @@ Test clients write increasing numbers to single keys. Under every fault, each re
 least the last number acknowledged before it began, and at most the highest number sent. Session and
 stale reads are checked against their own, weaker bounds.
 
-`tests/http` runs curl, Node.js, Chromium, ccache, Terraform and schemathesis against a gateway. It
+`tests/http` runs curl, Node.js, Chromium, ccache, OpenTofu and schemathesis against a gateway. It
 restarts a gateway under load behind nginx, HAProxy and a Node.js proxy that compresses. `make
 chaos-proxies` also checks a history while nodes and gateways are killed, and measures the memory
 with 900 stalled clients.

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, HAProxy,
-# Redis, BullMQ, node-redis, gRPC for Node.js and Go, a Node.js proxy, a browser, curl, ccache, mkfs
-# for power cuts, Spin, and the programs that build hosts from network namespaces. Also Clang, which
-# builds the tests' wheel faster.
+# Installs the programs without which some tests skip: Helm, SeaweedFS, OpenTofu, Prometheus, nginx,
+# HAProxy, Redis, BullMQ, node-redis, gRPC for Node.js and Go, a Node.js proxy, a browser, curl, wget,
+# ccache, mkfs for power cuts, Spin, and the programs that build hosts from network namespaces. Also
+# Clang, which builds the tests' wheel faster.
 #
-# Helm and SeaweedFS come from conda-forge, through micromamba, and Node.js packages from npm. They
+# The first three come from conda-forge, through micromamba, and Node.js packages from npm. They
 # go into build/programs and build/node. The others take root on a Debian. Where that is not possible
 # or does not work, the script says so, and why. It never fails, so nothing fails because of it.
 set -uo pipefail
@@ -25,6 +25,7 @@ from_conda_forge() { # PROGRAM PACKAGE
 }
 from_conda_forge helm kubernetes-helm
 from_conda_forge weed seaweedfs
+from_conda_forge tofu opentofu
 
 node=${programs%/*}/node
 if ! command -v npm >/dev/null; then
@@ -40,7 +41,7 @@ fi
 
 missing=()
 # Debian's packages have the same names.
-for program in prometheus chromium nginx haproxy redis-server ccache clang curl spin protoc-gen-go-grpc; do
+for program in prometheus chromium nginx haproxy redis-server ccache clang curl wget spin protoc-gen-go-grpc; do
     command -v "$program" >/dev/null || [ -x "/usr/sbin/$program" ] || missing+=("$program")
 done
 for pair in ip:iproute2 iptables:iptables vde_switch:vde-switch wirefilter:vde-wirefilter \

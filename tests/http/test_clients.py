@@ -1,4 +1,4 @@
-"""The manual works with curl, Node.js, nginx, Chromium and ccache."""
+"""The manual works with curl, wget, Node.js, nginx, Chromium and ccache."""
 
 from __future__ import annotations
 
@@ -68,6 +68,23 @@ def test_a_form_upload_is_refused_with_advice(http: Http, kv: Client) -> None:
 @needs("curl")
 def test_a_node_tells_curl_about_the_gateway(node: LocalCluster) -> None:
     assert "`kvstore http`" in shell(f"curl {node.endpoints}/v1/kv/a")
+
+
+@needs("wget")
+def test_a_download_resumes_only_with_the_rest_of_the_same_value(http: Http, kv: Client) -> None:
+    def resume(*flags: str) -> str:
+        Path("a").write_text("old")
+        url = f"{http.url}/v1/kv/a"
+        has_failed = subprocess.call(["wget", "--no-config", "-q", "--continue", *flags, url])
+        return "failed" if has_failed else Path("a").read_text()
+
+    etag = http.key("PUT", "a", b"old value").headers["ETag"]
+    assert resume(f"--header=If-Match: {etag}") == "old value"
+    kv.put("a", "new content")
+    assert [resume(), resume(f"--header=If-Match: {etag}")] == ["failed", "failed"]
+    for headers in {"Range": "bytes=0-"}, {"Range": "bytes=3-", "If-Range": etag}:
+        whole = http.key("GET", "a", **headers)
+        assert (whole.status, whole.body) == (200, b"new content")
 
 
 @needs("node")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import ssl
 import subprocess
@@ -24,7 +23,8 @@ from kvstore.client.transport import map_refresh
 from kvstore.security.login import new_token
 from kvstore.security.wrong_tokens import DELAY_S_MIN
 from tests.conftest import Command
-from tests.http.support import Gateway, Http, basic, code_of, head, load, needs, run_gateway
+from tests.http.support import Gateway, Http, basic, head, load, needs, run_gateway
+from tests.http.terraform import Terraform, needs_terraform
 from tests.support.linux import needs_proc
 from tests.support.waiting import block_until
 
@@ -142,20 +142,17 @@ def test_a_new_login_fetches_one_map(node: LocalCluster, monkeypatch: pytest.Mon
     assert asyncio.run(partitions()) > 0
 
 
-@needs("terraform")
+@needs_terraform
 def test_terraform_keeps_its_state_with_a_token_as_password(
     secured: LocalCluster, admin: Callable[[str], str], tmp_path: Path
 ) -> None:
     for line in ("role set tf --read tf/ --write tf/", "user add tf", "user grant tf tf"):
         admin(line)
     token = admin("user token tf")
-    environment = os.environ | {"TF_HTTP_PASSWORD": token, "CHECKPOINT_DISABLE": "1"}
     with run_gateway(secured.endpoints, f"--tls-ca={secured.tls.ca}") as gateway:
-        output = 'output "colour" { value = "blue" }'
-        (tmp_path / "main.tf").write_text(code_of("hcl", gateway.http) + output)
-        for command in (["init"], ["apply", "-auto-approve"]):
-            subprocess.run(["terraform", *command], cwd=tmp_path, env=environment, check=True)
-        state = replace(gateway.http, token=token).key("GET", "tf/state").json
+        http = replace(gateway.http, token=token)
+        Terraform(tmp_path, http, 'output "colour" { value = "blue" }').run("apply -auto-approve")
+        state = http.key("GET", "tf/state").json
     assert state["outputs"]["colour"]["value"] == "blue"
 
 

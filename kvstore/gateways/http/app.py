@@ -16,8 +16,9 @@ from starlette.types import Receive, Scope, Send
 
 from kvstore import InvalidArgument, PermissionDenied, ResourceExhausted
 from kvstore.gateways.http.capacity import Capacity
+from kvstore.gateways.http.etags import ANY
 from kvstore.gateways.http.exchange import Exchange
-from kvstore.gateways.http.keys import KEY_PATH, delete_key, get_key, put_key
+from kvstore.gateways.http.keys import KEY_PATH, change_lock, delete_key, get_key, put_key
 from kvstore.gateways.http.listing import list_keys
 from kvstore.gateways.http.logins import Login, Logins
 from kvstore.gateways.http.openapi import openapi_document
@@ -38,7 +39,11 @@ _ON_KEY: Final[dict[str, Handler]] = {
     "HEAD": get_key,
     "PUT": put_key,
     "DELETE": delete_key,
+    "LOCK": change_lock,
+    "UNLOCK": change_lock,
 }
+_METHODS_WITH_BODY: Final = ("PUT", "POST", "LOCK", "UNLOCK")
+_RESUMING_RANGE: Final = re.compile(r"bytes= *0*[1-9]", re.IGNORECASE)
 _ROUTES_HINT: Final = (
     "there is no such route: use /v1/kv/KEY, /v1/key?key=KEY, /v1/kv?prefix=PREFIX,"
     " /v1/watch?prefix=PREFIX or /v1/txn; /openapi.json describes them. Health probes and metrics"
@@ -115,7 +120,8 @@ class Application:
             raise Refusal(404, _ROUTES_HINT)
         _check_method(exchange, route)
         _check_nothing_is_ignored(exchange, is_on_key=route is _ON_KEY)
-        if exchange.declared_bytes != 0 and exchange.method not in ("PUT", "POST"):
+        _check_is_not_resumed_blindly(exchange)
+        if exchange.declared_bytes != 0 and exchange.method not in _METHODS_WITH_BODY:
             await _check_body_is_empty(exchange)
         handler = partial(route[exchange.method], exchange)
         return await self.logins.run(exchange.headers.get("authorization"), handler)
@@ -133,6 +139,19 @@ async def _check_body_is_empty(exchange: Exchange) -> None:
     except Refusal:
         advice = "put parameters into the URL"
         raise InvalidArgument(f"{exchange.method} takes no body: {advice}") from None
+
+
+def _check_is_not_resumed_blindly(exchange: Exchange) -> None:
+    """Refuses a request for the rest of a response that may have changed.
+
+    wget would skip the start of a whole response, and takes status 416 for success.
+    """
+    headers = exchange.headers
+    names_a_version = "if-range" in headers or headers.get("if-match", ANY) != ANY
+    is_resumed = exchange.method == "GET" and _RESUMING_RANGE.match(headers.get("range", ""))
+    if is_resumed and not names_a_version:
+        advice = "download it from its start, or send the value's ETag in If-Match or If-Range"
+        raise Refusal(428, f"the response may have changed since its first part: {advice}")
 
 
 def _check_nothing_is_ignored(exchange: Exchange, *, is_on_key: bool) -> None:

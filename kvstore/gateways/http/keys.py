@@ -1,4 +1,4 @@
-"""Reads, writes and deletes one key, at /v1/kv/KEY or /v1/key?key=KEY.
+"""Reads, writes, deletes and locks one key, at /v1/kv/KEY or /v1/key?key=KEY.
 
 There is no increment or append, because HTTP clients and proxies resend requests.
 """
@@ -12,8 +12,10 @@ from starlette.responses import Response
 
 from kvstore import ConditionFailed, InvalidArgument
 from kvstore.codec.routing import partition_for
+from kvstore.gateways.http import terraform
 from kvstore.gateways.http.etags import ANY, parse_etags
 from kvstore.gateways.http.exchange import Exchange, percent_decoded
+from kvstore.gateways.http.limits import SMALL_BYTES
 from kvstore.gateways.http.logins import Login
 from kvstore.gateways.http.responses import Refusal
 
@@ -44,8 +46,10 @@ async def get_key(exchange: Exchange, login: Login) -> Response:
 
 async def put_key(exchange: Exchange, login: Login) -> Response:
     """Stores the body, and responds with its ETag."""
-    key, parameters = _key_and_parameters(exchange, "ttl")
-    options = _write_condition(exchange, login)
+    key, parameters = _key_and_parameters(exchange, "ttl", "ID")
+    options, lock_id = _write_condition(exchange, login), parameters.get("ID")
+    if lock_id is not None and (options or "ttl" in parameters):
+        raise InvalidArgument("a write with a lock's ID takes no ttl and no condition")
     if (ttl := parameters.get("ttl")) == b"keep":
         options["keep_ttl"] = True
     elif ttl is not None:
@@ -58,6 +62,8 @@ async def put_key(exchange: Exchange, login: Login) -> Response:
         return login.value_bytes_max
 
     value = await exchange.body(login.value_bytes_max, "a value in this cluster", fetch_limit)
+    if lock_id is not None:
+        return await terraform.put_as_holder(login.client, key, value, lock_id)
     try:
         revision = await login.client.put(key, value, **options)
     except ConditionFailed as problem:
@@ -77,6 +83,15 @@ async def delete_key(exchange: Exchange, login: Login) -> Response:
     if must_exist and not existed:
         raise _condition_failed(exists=False)
     return Response(None, 204)
+
+
+async def change_lock(exchange: Exchange, login: Login) -> Response:
+    """Serves Terraform's methods LOCK and UNLOCK."""
+    key, _ = _key_and_parameters(exchange)
+    if any(_conditions(exchange)):
+        raise InvalidArgument(f"{exchange.method} takes no condition")
+    change = terraform.lock if exchange.method == "LOCK" else terraform.unlock
+    return await change(login.client, key, await exchange.body(SMALL_BYTES, "a lock"))
 
 
 def _condition_failed(*, exists: bool) -> ConditionFailed:

@@ -26,6 +26,7 @@ _ERRORS: Final = {
     413: "The body is too large.",
     414: "The URL is too long.",
     421: "The Host header has a name that --allow-host does not list.",
+    428: "A Range resumes a download without If-Match or If-Range.",
     431: "The URL and the headers are too large.",
     503: "Nothing was applied. Try again later.",
     504: "The write may have been applied, or may still be applied.",
@@ -53,7 +54,7 @@ def openapi_document() -> Json:
     applied = {"204": {"description": "All conditions held, and all writes were applied."}}
     transaction = _operation("transact", "Write keys atomically", [], applied, *_WRITE_ERRORS)
     transaction["requestBody"] = {"required": True, "content": _json("Transaction")}
-    listing = _operation("listKeys", "List keys", [prefix, *paging], page, 503)
+    listing = _operation("listKeys", "List keys", [prefix, *paging], page, 428, 503)
     return {
         "openapi": "3.1.0",
         "info": {"title": "kvstore", "version": "1"},
@@ -92,8 +93,9 @@ def _on_key(noun: str, place: str, text: str) -> Json:
     stored = {"204": {"description": "The value is stored.", **_WITH_ETAG}}
     deleted = {"204": {"description": "The key was deleted, or did not exist."}}
     put = _operation(f"put{noun}", "Write a key", [ttl, match, absent], stored, *_WRITE_ERRORS)
-    get = _operation(f"get{noun}", "Read a key", [match, cached], found, 404, 412, 503)
+    get = _operation(f"get{noun}", "Read a key", [match, cached], found, 404, 412, 428, 503)
     return {
+        "description": "Terraform's HTTP backend also sends LOCK, UNLOCK and PUT with ?ID= here.",
         "parameters": [{**_parameter("key", text, _NOT_EMPTY, place), "required": True}],
         "get": get,
         "head": _head(get, f"head{noun}", "Read an ETag"),
