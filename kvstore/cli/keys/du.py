@@ -34,8 +34,8 @@ def add_du(parser: Parser) -> None:
       kvstore du --output json | jq '.children[] | select(.keys_without_ttl > 0)'
 
     A terminal gets a table with bars, unless you give --output. As in a count, the result is not a
-    snapshot. The contents of large Redis collections form one row for each database, and MEMORY
-    USAGE tells the size of each.
+    snapshot. A large Redis collection counts as part of its key. Only if the prefix covers a whole
+    database do the contents of these collections form a child of their own.
 
     JSON: {"total": {"prefix", "keys", "bytes", "keys_without_ttl"}, "children": […],
     "largest_keys": [{"key", "bytes"}], "partial"}. The keys without a further separator, which the
@@ -108,7 +108,7 @@ def _write_tables(found: Sizes) -> None:
 
 
 def _name(child: PrefixSize, found: Sizes) -> str:
-    from kvstore.client.scan.sizes import REDIS_PAGES  # noqa: PLC0415 - not for --help
+    from kvstore.client.scan.redis_sizes import REDIS_PAGES  # noqa: PLC0415 - not for --help
 
     if child.prefix == found.total.prefix:
         return f"{to_cell(child.prefix)}(other-keys)"

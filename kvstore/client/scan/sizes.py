@@ -6,31 +6,22 @@ every partition has passed it, and only the largest complete children need to st
 
 from __future__ import annotations
 
-import re
-from asyncio import Future
 from bisect import bisect_left
-from collections import deque
+from collections.abc import Mapping
+from contextlib import aclosing
 from dataclasses import dataclass
-from heapq import heapify, heappop, heappush, nlargest, nsmallest
+from heapq import nlargest, nsmallest
 from operator import add
 from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
-from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.rights import fetch_rights
+from kvstore.client.scan.ordered_pages import OrderedPages
 from kvstore.client.scan.range_ops import COUNTED_AT_ONCE, COUNTED_KEYS_MAX, CountProgress
 from kvstore.client.scan.ranges import ScanRange
-from kvstore.client.scan.scan_part import LivePageSource, discard
-from kvstore.cluster.ids import PartitionId
-from kvstore.codec.scan import Page, Scan, prefix_end, unpack_sizes
+from kvstore.client.scan.redis_sizes import REDIS_PAGE, REDIS_PAGES, RedisCollections
+from kvstore.codec.scan import Page, prefix_end, unpack_sizes
 
-REDIS_PAGES: Final = b"/\xff\xff"
-"""Ends the prefix of the pages of a Redis database's large collections
-(gateways/redis/core/layout.py)."""
-_REDIS_PAGE: Final = re.compile(REDIS_PAGES + rb"[pogl]\{[^}]+\}[0-9a-f]{24}")
-"""The kind of such a key and its collection's id. A user's binary key may have the prefix too."""
-_PAGE_BYTES: Final = 4 << 20
-"""How much a node reads for one page."""
 _CHILDREN_MIN: Final = 10_000
 """With fewer children in memory, none is dropped."""
 _NOTHING: Final = (0, 0, 0)
@@ -57,9 +48,10 @@ class Sizes:
     children: tuple[PrefixSize, ...]
     """The largest children, largest first. A child's prefix ends with the next separator. The keys
     without a further separator form one child, which has the prefix of `total`. So do the contents
-    of a Redis database's large collections, with a prefix that ends with the bytes FF FF."""
+    of a Redis database's large collections, with a prefix that ends with the bytes FF FF.
+    Under a prefix within a database, these contents count as part of their keys instead."""
     largest_keys: tuple[tuple[bytes, int], ...]
-    """The largest keys with their sizes, largest first."""
+    """The largest keys with their sizes, largest first. A Redis collection counts as a whole."""
     is_partial: bool = False
     """Whether the figures cover only a part of the prefix, because the user may read no more."""
 
@@ -67,8 +59,10 @@ class Sizes:
 class _Sums:
     """The figures of the pages so far. A sum has the fields of PrefixSize after the prefix."""
 
-    def __init__(self, key_range: ScanRange, limit: int) -> None:
+    def __init__(self, key_range: ScanRange, limit: int, pages: Mapping[bytes, int]) -> None:
+        """`pages` has the bytes that a key's Redis collection holds outside of `key_range`."""
         self.total = [0, 0, 0]
+        self._pages = pages
         self._range, self._limit = key_range, limit
         self._children: dict[bytes, tuple[int, int, int]] = {}
         self._children_max = _CHILDREN_MIN
@@ -78,6 +72,8 @@ class _Sums:
         keys, children, first = page.keys, self._children, 0
         values, has_ttls = unpack_sizes(page.records)
         sizes = list(map(add, map(len, keys), values))
+        if self._pages:
+            sizes = [size + self._pages.get(key, 0) for key, size in zip(keys, sizes, strict=True)]
         self.total = list(map(add, self.total, (len(keys), sum(sizes), has_ttls.count(0))))
         while first < len(keys):
             child, end = self._child_of(keys[first]), first + 1
@@ -93,12 +89,17 @@ class _Sums:
             first = end
         least = self._largest[-1][0] if len(self._largest) == self._limit else 0
         if max(sizes, default=0) > least:
-            found = (e for e in zip(sizes, keys, strict=True) if not _REDIS_PAGE.search(e[1]))
+            found = (e for e in zip(sizes, keys, strict=True) if not REDIS_PAGE.search(e[1]))
             self._largest = nlargest(self._limit, [*self._largest, *found])
+
+    def rank(self, sizes: Mapping[bytes, int]) -> None:
+        """Corrects the sizes of some keys, for the list of the largest."""
+        merged = {key: size for size, key in self._largest} | dict(sizes)
+        self._largest = nlargest(self._limit, [(size, key) for key, size in merged.items()])
 
     def _child_of(self, key: bytes) -> bytes:
         separator, level_at = self._range.separator, self._range.level_at
-        at, page = key.find(separator, level_at), _REDIS_PAGE.search(key, max(0, level_at - 1))
+        at, page = key.find(separator, level_at), REDIS_PAGE.search(key, max(0, level_at - 1))
         if page and not 0 <= at < page.start() + len(REDIS_PAGES) - len(separator):
             return key[: page.start() + len(REDIS_PAGES)]
         return self._range.start if at < 0 else key[: at + len(separator)]
@@ -146,37 +147,18 @@ async def measure(
     timeout_s: float | None,
 ) -> Sizes:
     """Implements `sizes`. The results omit the first `hidden` bytes of each key."""
-    dispatcher, deadline_s = await core.begin(timeout_s)
-    whole = key_range.start, key_range.end
+    dispatcher, _ = await core.begin(timeout_s)
+    whole, reads = (key_range.start, key_range.end), (await fetch_rights(core, timeout_s)).reads
     # If no part is readable, the nodes refuse the whole range.
-    readable = (await fetch_rights(core, timeout_s)).reads.within(whole) or [whole]
-    pages = LivePageSource(core.checked_timeout_s(timeout_s), ScanSection, 0, None)
-    sums = _Sums(key_range, limit)
-    left = [
-        (start, PartitionId(each), end)
-        for start, end in readable
-        for each in ScanRange(start, end).partitions(dispatcher.partitions)
-    ]
-    heapify(left)
-    pending = deque[tuple[bytes, PartitionId, bytes | None, Future[Page]]]()
-    try:
-        while left or pending:
-            while left and len(pending) < COUNTED_AT_ONCE:
-                start, partition, end = heappop(left)
-                query = Scan(
-                    start, end, sums.page_keys(dispatcher.partitions), _PAGE_BYTES, sizes=True
-                )
-                deadline_s = dispatcher.loop.time() + pages.timeout_s
-                request = pages.page(dispatcher, partition, query, deadline_s)
-                pending.append((start, partition, end, request))
-            starts = [each[0] for each in pending] + [each[0] for each in left[:1]]
-            sums.drop_small_children(min(starts))
-            _start, partition, end, request = pending.popleft()
-            sums.add(page := await request)
+    readable = reads.within(whole) or [whole]
+    reader = OrderedPages(dispatcher, core.checked_timeout_s(timeout_s))
+    collections = RedisCollections(reader, reads)
+    sums = _Sums(key_range, limit, await collections.pages_outside(key_range.start))
+    async with aclosing(reader.read(readable, sums.page_keys)) as pages:
+        async for page, passed in pages:
+            sums.drop_small_children(passed)
+            collections.add(page)
+            sums.add(page)
             progress(sums.total[0])
-            if page.more and page.keys:
-                heappush(left, (page.keys[-1] + b"\0", partition, end))
-    finally:
-        for *_range, request in pending:
-            discard(request)
-    return sums.result(hidden, is_partial=readable != [whole])
+    sums.rank(await collections.largest(limit))
+    return sums.result(hidden, is_partial=readable != [whole] or collections.is_partial)

@@ -5,9 +5,10 @@ from random import Random
 import pytest
 
 from kvstore import InvalidArgument, PermissionDenied, PrefixSize
-from kvstore.client.scan import sizes
+from kvstore.client.scan import ordered_pages, sizes
 from kvstore.gateways.redis.tree import layout
 from kvstore.security.access import Role
+from tests.simulation.gateways.site import LARGE, Gateway, a_stage_for_gateways
 from tests.simulation.stage import a_stage
 from tests.simulation.users import make_users
 
@@ -37,7 +38,7 @@ def child_of(key, prefix, separator):
 @pytest.mark.parametrize("seed", range(3))
 def test_the_figures_are_those_of_a_plain_sum(kv, seed, monkeypatch):
     monkeypatch.setattr(sizes, "COUNTED_KEYS_MAX", 7)
-    monkeypatch.setattr(sizes, "COUNTED_AT_ONCE", 2)
+    monkeypatch.setattr(ordered_pages, "COUNTED_AT_ONCE", 2)
     monkeypatch.setattr(sizes, "_CHILDREN_MIN", 1)
     random, parts = (
         Random(seed),
@@ -77,6 +78,26 @@ def test_only_the_keys_of_redis_collections_are_folded_into_one_child(kv):
     assert found.largest_keys == ((newest_first, 10),)
 
 
+@pytest.mark.parametrize("prefix", [b"redis/", b"{jobs}/", b"app1"])
+def test_a_redis_collection_counts_as_a_whole_under_every_prefix_of_its_key(prefix):
+    elements = {"user:1:events": 20, "user:{2}:log": 10, "user:3:small": 1, "other": 30}
+    with a_stage_for_gateways(partitions=4) as stage:
+        gateway = Gateway(stage, prefix=prefix)
+        gateway.ask(*(f"RPUSH {name}" + f" {LARGE}" * count for name, count in elements.items()))
+        gateway.ask(f"SET user:4:text {LARGE * 2}")
+        elements["user:4:text"], database, program = 2, prefix + b"0/", gateway.program
+        for length in range(len(database + b"user:1:events") + 1):
+            start = (database + b"user:1:events")[:length]
+            found = program.run(program.kv.sizes(prefix=start or None, separator=":", limit=5))
+            keys = {database + name.encode(): count for name, count in elements.items()}
+            within = {key: count for key, count in keys.items() if key.startswith(start)}
+            largest = {key: size / 3000 for key, size in found.largest_keys}
+            assert largest == pytest.approx(within, rel=0.1), start
+            assert found.total.size / 3000 == pytest.approx(sum(within.values()), rel=0.1), start
+            assert sum(each.size for each in found.children) == found.total.size
+            assert not found.is_partial
+
+
 def test_a_child_whose_first_page_is_small_is_still_added_up_whole(kv, monkeypatch):
     monkeypatch.setattr(sizes, "COUNTED_KEYS_MAX", 3)
     monkeypatch.setattr(sizes, "_CHILDREN_MIN", 1)
@@ -111,7 +132,7 @@ def test_only_the_largest_complete_children_stay_in_memory(kv, monkeypatch):
 
 def test_a_user_gets_the_figures_of_the_keys_that_it_may_read():
     with a_stage(auth="on") as stage:
-        roles = Role("owner", (b"",), (b"",)), Role("tenant", (b"t/a/", b"u/"))
+        roles = Role("owner", (b"",), (b"",)), Role("tenant", (b"t/a/", b"u/", b"redis/0/a:"))
         owner, tenant = map(stage.program, make_users(stage, *roles))
         owner.run(owner.kv.put_many({"t/a/1": "own", "t/b/1": "secret", "u/1": "own"}))
         whole, own = (tenant.run(tenant.kv.sizes(prefix=each)) for each in (None, "t/a/"))
@@ -119,6 +140,7 @@ def test_a_user_gets_the_figures_of_the_keys_that_it_may_read():
         assert (own.total.keys, own.is_partial) == (1, False)
         with pytest.raises(PermissionDenied):
             tenant.run(tenant.kv.sizes(prefix="t/b/"))
+        assert tenant.run(tenant.kv.sizes(prefix="redis/0/a:")).is_partial  # lacks the pages
 
 
 @pytest.mark.parametrize(
