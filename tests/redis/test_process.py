@@ -14,6 +14,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from kvstore import Client, LocalCluster
+from kvstore.gateways.redis.core.layout import KeyLayout
 from kvstore.local.gateways import REDIS
 from kvstore.local.plan import HOST
 from kvstore.local.ports import free_ports
@@ -143,6 +144,19 @@ def test_listening_on_a_public_address_requires_authentication(at_cluster: Comma
     assert ended.returncode == 2
     assert b"--allow-anonymous" in ended.stderr
     assert "--prefix must have" in error_line(at_cluster("redis", "--prefix", "p" * 2000))
+
+
+@pytest.mark.parametrize("start", ["", "r", "redis", "redis/"])
+def test_a_prefix_is_refused_exactly_if_the_default_gateway_would_flush_its_keys(
+    command: Command, start: str
+) -> None:
+    flushed = [KeyLayout().key(each, b"") for each in KeyLayout().databases]
+    for end in "0", "1", "2", "15", "1/", "2/", "15/", "16/", "02/", "0/a", "/", "app/", "{1}/":
+        layout = KeyLayout(f"{start}{end}".encode())
+        keys = [layout.key(each, b"name") for each in layout.databases]
+        overlaps = layout != KeyLayout() and any(key.startswith(tuple(flushed)) for key in keys)
+        refusal = error_line(command("redis", f"--prefix={start}{end}", "--listen=6380"))
+        assert ("FLUSHALL" in refusal) == overlaps, layout
 
 
 @pytest.mark.parametrize("flag", ["--listen=6380", "--metrics-listen=9121", "--connections-max=0"])
