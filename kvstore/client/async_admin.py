@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -12,7 +12,7 @@ from kvstore.client.base import ClientBase
 from kvstore.client.values import V
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings
-from kvstore.errors import InvalidArgument
+from kvstore.errors import InvalidArgument, ReadOnly
 from kvstore.operations.arguments import as_bytes
 
 if TYPE_CHECKING:
@@ -224,6 +224,12 @@ class AsyncAdmin(ClientBase[V]):
         return await PreferLeadersCall(dispatcher.cluster.connections, newest_map, deadline_s).run(
             node_id
         )
+
+    async def _lasting_read_only(self, keys: Collection[bytes]) -> dict[bytes, ReadOnly]:
+        """Implements `gateway_hooks.lasting_read_only`."""
+        from kvstore.client.admin.read_only import lasting_refusals  # noqa: PLC0415 - loaded when called
+
+        return await lasting_refusals(self, keys)
 
 
 def _groups_to_scrub(partitions: Sequence[int] | None, count: int) -> list[GroupId]:

@@ -25,6 +25,9 @@ PREFIXES_MAX: Final = 64
 depends on this value: never change it."""
 REASON_BYTES_MAX: Final = 512
 """With this limit, a refusal's message fits in the 1 KiB that a response reserves for it."""
+RESTORE_OWNER: Final = b".kvstore-restore/"
+PAUSE_OWNER: Final = b".kvstore-switchover/"
+"""What follows the prefix in the owner while a restore runs, or a switchover is undecided."""
 
 _HEAD: Final = Struct("<QB")
 _REFUSAL: Final = bytes((RESULTS_FORMAT, CommandOutcome.READ_ONLY, 0))
@@ -40,6 +43,11 @@ class ReadOnlyPrefix:
     """Writes with a fence of this name are still allowed. Empty if none are."""
     reason: str = ""
     """The explanation that refused writers get: one line."""
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the owner is a command that lifts or replaces the entry when it ends."""
+        return self.owner.startswith((self.prefix + RESTORE_OWNER, self.prefix + PAUSE_OWNER))
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,6 +62,7 @@ async def freeze(kv: AsyncClient) -> None:
         ("EXPIRE a 100",),
         ("MSET a 2 b 2 c 2 d 2",),
         ("LPOP list",),
+        ("BRPOP list 0",),
         ("FLUSHDB",),
         ("PUBLISH news text",),
         ("EVAL", "return redis.call('SET', 'a', 2)", 0),
@@ -105,7 +106,7 @@ async def test_scans_and_reading_scripts_work_without_storing_anything(
     assert await peer("SCRIPT LOAD", "return 1") == hashlib.sha1(b"return 1").hexdigest().encode()
 
 
-async def test_a_blocked_command_waits_until_it_may_pop(
+async def test_a_blocked_command_is_refused_and_its_element_stays(
     gateway: RedisGateway, peer: Peer, kv: AsyncClient
 ) -> None:
     await peer("RPUSH model restored")
@@ -115,7 +116,6 @@ async def test_a_blocked_command_waits_until_it_may_pop(
         await asyncio.sleep(0.01)
     await freeze(kv)
     await kv.put("redis/0/jobs", await kv.get("redis/0/model"), fence=Fence(OWNER, 1))
-    assert await waiter.received() == []
-    assert await peer("BLPOP empty 0.1") is None
+    assert await waiter.reply() == REFUSAL
     await lift_read_only(kv, PREFIX)
-    assert await waiter.reply() == [b"jobs", b"restored"]
+    assert await waiter("BLPOP jobs 0") == [b"jobs", b"restored"]

@@ -28,6 +28,7 @@ from kvstore.client.admin.read_only import (
 )
 from kvstore.client.outcomes import gather_all
 from kvstore.codec.change import INTEGER_MAX
+from kvstore.codec.read_only import PAUSE_OWNER, RESTORE_OWNER
 from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror.sides import absent_keys, current_revisions
 
@@ -39,8 +40,8 @@ DECIDING: Final = 0
 class Role(Enum):
     """Why a prefix is read-only. The entry's `owner` has this value after the prefix."""
 
-    RESTORE = b".kvstore-restore/"
-    PAUSE = b".kvstore-switchover/"
+    RESTORE = RESTORE_OWNER
+    PAUSE = PAUSE_OWNER
     """A switchover copies the last changes, and may still be cancelled."""
     DECISION = b".kvstore-switched/"
     """A switchover is decided. The id of its target follows."""

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
-from kvstore import ReadOnly
-from kvstore.gateways.redis.server.gateway import RedisGateway
+from kvstore import DiskFull, ReadOnly
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 
@@ -31,45 +28,28 @@ async def read_only(peer: Peer, kv: MemoryClient) -> None:
     kv.failures += [ReadOnly("restoring") for _ in range(REFUSALS)]
 
 
+@pytest.mark.parametrize("seconds", [1, 60])
 @pytest.mark.parametrize(("pop", "reply"), POPS)
-async def test_a_pop_waits_until_it_may_write_instead_of_calling_its_keys_empty(
-    peer: Peer, kv: MemoryClient, pop: str, reply: object
+async def test_a_pop_is_refused_at_once_and_takes_nothing(
+    peer: Peer, kv: MemoryClient, pop: str, reply: object, seconds: int
 ) -> None:
-    assert await peer("BLPOP empty 2") is None
-    peer.send(pop.format(s=2))
-    await asyncio.sleep(9)
-    assert await peer.received() == []
+    peer.send(pop.format(s=seconds))
+    assert await peer.received() == ["-READONLY restoring"]
     kv.failures.clear()
+    assert await peer(pop.format(s=seconds)) == reply
+
+
+@pytest.mark.parametrize(
+    ("refusal", "reply"), [(ReadOnly("moved"), "-READONLY moved"), (DiskFull("n1"), "-TRYAGAIN n1")]
+)
+async def test_a_waiting_pop_is_refused_once_it_has_an_element(
+    peer: Peer, kv: MemoryClient, refusal: Exception, reply: str
+) -> None:
+    kv.failures = [refusal] * REFUSALS
+    peer.send("BLMOVE empty other LEFT LEFT 0")
+    assert await peer.received() == []
+    kv.write(b"redis/0/empty", kv.records[b"redis/0/list"].value)
     assert await peer.received() == [reply]
-
-
-async def test_a_pop_is_retried_although_its_key_was_watched_already(
-    gateway: RedisGateway, peer: Peer, kv: MemoryClient
-) -> None:
-    leaver = Peer(gateway)
-    leaver.send("BLPOP list 0")
-    await asyncio.sleep(0.1)
-    leaver.close()
-    await asyncio.sleep(0.3)
-    peer.send("BLPOP list 0")
-    assert await peer.received() == []
-    kv.failures.clear()
-    assert await peer.received() == [[b"list", b"a"]]
-
-
-async def test_waiting_pops_keep_their_order_and_share_their_retries(
-    gateway: RedisGateway, kv: MemoryClient
-) -> None:
-    waiting = [Peer(gateway) for _ in range(10)]
-    for each in waiting:
-        each.send("BLPOP list 0")
-        await asyncio.sleep(0.13)
-    refusals = len(kv.failures)
-    await asyncio.sleep(10)
-    assert refusals - len(kv.failures) <= 110
-    kv.failures.clear()
-    replies = [await each.received() for each in waiting]
-    assert replies == [[[b"list", b"a"]], [[b"list", b"b"]]] + [[]] * 8
 
 
 @pytest.mark.parametrize(

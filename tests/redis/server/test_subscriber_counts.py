@@ -9,9 +9,8 @@ from typing import Any
 
 import pytest
 
-from kvstore import OutcomeUnknown, ReadOnly, ResourceExhausted, Unavailable
+from kvstore import DiskFull, OutcomeUnknown, ReadOnly, Unavailable
 from kvstore.client.rights import OwnRights
-from kvstore.cluster.errors import SHORT_OF_SPACE
 from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.gateways.redis.notifications.channels import RESERVED
 from kvstore.gateways.redis.server.gateway import GatewaySettings, RedisGateway
@@ -21,7 +20,18 @@ from kvstore.gateways.redis.subscribers.stored import BATCH_TOPICS
 from tests.redis.memory import MemoryClient, MemoryWatch
 from tests.redis.server.conftest import Peer
 
-REFUSALS = [ReadOnly("a restore runs"), ResourceExhausted(SHORT_OF_SPACE)]
+REFUSALS = [ReadOnly("a restore runs"), DiskFull("short of space")]
+
+
+def delay_watches(monkeypatch: pytest.MonkeyPatch, delay_s: float) -> None:
+    take = MemoryWatch.take
+
+    async def take_late(watch: MemoryWatch) -> Any:
+        changes = await take(watch)
+        await asyncio.sleep(delay_s)
+        return changes
+
+    monkeypatch.setattr(MemoryWatch, "take", take_late)
 
 
 @pytest.fixture
@@ -111,6 +121,52 @@ async def test_a_subscriber_that_cannot_be_counted_is_not_told_that_it_is_alone(
     kv.failures.clear()
     await asyncio.sleep(2)
     assert await Peer(other_gateway)("PUBSUB NUMSUB lock") == [b"lock", 2]
+
+
+async def test_a_standby_counts_the_subscribers_of_the_gateway(
+    gateway: RedisGateway, peer: Peer, kv: MemoryClient
+) -> None:
+    kv.failures, kv.is_standby = [ReadOnly("a standby")] * 10_000, True
+    await Peer(gateway)("SUBSCRIBE news")
+    assert await peer("PUBSUB NUMSUB news") == [b"news", 1]
+
+
+@pytest.mark.parametrize("keeps_its_lease", [False, True])
+@pytest.mark.parametrize("watch_lag_s", [0, 0.05])
+@pytest.mark.parametrize(
+    ("begin", "end", "publish", "count"),
+    [
+        ("SUBSCRIBE news", "UNSUBSCRIBE news", "PUBLISH news 1", "PUBSUB NUMSUB news"),
+        ("SUBSCRIBE news", "RESET", "PUBLISH news 1", "PUBSUB NUMSUB news"),
+        ("PSUBSCRIBE n*", "PUNSUBSCRIBE", "PUBLISH news 1", "PUBSUB NUMPAT"),
+        ("SSUBSCRIBE news", "SUNSUBSCRIBE", "SPUBLISH news 1", "PUBSUB SHARDNUMSUB news"),
+    ],
+)
+async def test_no_gateway_counts_a_subscriber_whose_leaving_was_confirmed(
+    peer: Peer,
+    far: Peer,
+    other_gateway: RedisGateway,
+    kv: MemoryClient,
+    monkeypatch: pytest.MonkeyPatch,
+    begin: str,
+    end: str,
+    publish: str,
+    count: str,
+    watch_lag_s: float,
+    keeps_its_lease: bool,
+) -> None:
+    delay_watches(monkeypatch, watch_lag_s)
+    if keeps_its_lease:
+        await Peer(other_gateway)("SUBSCRIBE other")
+    assert await peer(publish) == 0
+    for question in publish, count:
+        for subscribed_s in 0, 0.06, 1:
+            await far(begin)
+            await asyncio.sleep(subscribed_s)
+            kv.failures = [Unavailable("no leader")] * (subscribed_s == 1)
+            await far(end)
+            assert await peer(question) in (0, [b"news", 0])
+            await asyncio.sleep(1)
 
 
 async def test_a_role_that_may_only_read_subscribes_and_counts_without_a_write(
@@ -227,14 +283,7 @@ async def test_counting_costs_frequent_publishers_no_round_trip(
 async def test_publish_counts_a_confirmed_subscriber_although_the_watch_lags(
     peer: Peer, far: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    take = MemoryWatch.take
-
-    async def take_late(watch: MemoryWatch) -> Any:
-        changes = await take(watch)
-        await asyncio.sleep(0.05)
-        return changes
-
-    monkeypatch.setattr(MemoryWatch, "take", take_late)
+    delay_watches(monkeypatch, 0.05)
     assert await peer("PUBLISH news 1") == 0
     await far("PSUBSCRIBE n*")
     assert await peer("PUBLISH news 1") == 1

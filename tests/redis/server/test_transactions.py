@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore import (
+    DiskFull,
     InvalidArgument,
     OutcomeUnknown,
     PermissionDenied,
@@ -306,7 +307,7 @@ FULL_DISK = "n1 is short of space: 0 bytes are free"
 @pytest.mark.parametrize(
     ("failure", "reply", "is_last"),
     [
-        (ResourceExhausted(FULL_DISK), f"-TRYAGAIN {FULL_DISK}", False),
+        (DiskFull(FULL_DISK), f"-TRYAGAIN {FULL_DISK}", False),
         (ReadOnly("restoring"), "-READONLY restoring", False),
         (PermissionDenied("no role"), "-NOPERM no role", False),
         (

@@ -31,8 +31,8 @@ _NO_REPLICAS: Final = "Replies OK and has no effect, as in Valkey. Reads always 
     3,
     keys=NO_KEYS,
     difference="The message may arrive after the reply. On a gateway with more than "
-    f"{CHECKS_PER_S} messages a second, the count may miss the subscriptions that other gateways "
-    "have confirmed in the last milliseconds.",
+    f"{CHECKS_PER_S} messages a second, the count may lag behind the subscriptions of other "
+    "gateways by milliseconds.",
 )
 async def _publish(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     channel, message = arguments

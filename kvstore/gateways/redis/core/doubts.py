@@ -16,11 +16,11 @@ from typing import Final, NamedTuple
 from kvstore import (
     AsyncClient,
     ClientClosed,
+    DiskFull,
     KVStoreError,
     OutcomeUnknown,
     PermissionDenied,
     ReadOnly,
-    ResourceExhausted,
     Unauthenticated,
     Unavailable,
 )
@@ -109,8 +109,6 @@ async def _settle(client: AsyncClient, keys: Iterable[bytes]) -> bool:
                 await gateway_hooks.end_given_up_writes(client, key)
     except OutcomeUnknown as problem:
         raise Unavailable(f"an earlier write is still in doubt: {problem}") from None
-    except ResourceExhausted as problem:
-        if not gateway_hooks.is_disk_full(problem):
-            raise
+    except DiskFull:
         return False
     return True

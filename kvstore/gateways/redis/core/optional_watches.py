@@ -5,18 +5,19 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from kvstore import AsyncClient, AsyncWatch, Unavailable
-from kvstore.client import gateway_hooks
+from kvstore import AsyncClient, AsyncWatch, Unavailable, WatchesDisabled
+from kvstore.gateways.redis.core.optional_writes import OptionalWrites
 
 _RECHECK_S: Final = 30.0
 _PROBE_S: Final = 0.2
 
 
 class OptionalWatches:
-    """Remembers that the cluster keeps no history, since finding that out takes a whole timeout."""
+    """Remembers that the cluster keeps no history, since finding that out can take a timeout."""
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(self, client: AsyncClient, writes: OptionalWrites) -> None:
         self._client = client
+        self._writes = writes
         self._recheck_at_s = 0.0
         """0 unless the cluster has said that it keeps no history."""
         self._timeout_s: float | None = _PROBE_S
@@ -35,10 +36,11 @@ class OptionalWatches:
         try:
             watch = await self._client.watch(timeout_s=timeout_s, **options).__aenter__()
         except Unavailable as problem:
-            if self._recheck_at_s or gateway_hooks.are_watches_disabled(problem):
+            if self._recheck_at_s or isinstance(problem, WatchesDisabled):
                 self._recheck_at_s, self._timeout_s = now_s() + _RECHECK_S, _PROBE_S
                 return None
             if timeout_s is None:
+                await self._writes.require_space(options.get("prefix") or options["start"])
                 raise
             self._timeout_s = None  # the cluster is only slow
             return await self.start(**options)

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from kvstore import AsyncClient, KVStoreError
+from kvstore import AsyncClient, DiskFull, KVStoreError
+from kvstore.client import gateway_hooks
 
 WAIT_S: Final = 0.5
 _PENDING_MAX: Final = 256
@@ -43,6 +44,19 @@ class OptionalWrites:
         if not task.done():
             self._overdue.add(task)
         return task.done() and not task.cancelled() and task.result()
+
+    async def require_space(self, key: bytes) -> None:
+        """Raises DiskFull if the partition of `key` refuses even a write that changes nothing.
+
+        Such a partition cannot begin a history either, which a watch takes for an outage.
+        """
+        try:
+            if self._may_write(key):
+                await gateway_hooks.end_given_up_writes(self._client, key)
+        except DiskFull:
+            raise
+        except KVStoreError:
+            pass
 
     async def aclose(self) -> None:
         """Cancels the puts that are still under way."""

@@ -57,7 +57,7 @@ class UserStore:
         """What the user may do, as of the last poll of the settings. The gateway's own requests
         stay within these rights, so that the audit log shows only refusals of commands."""
         self.optional_writes = OptionalWrites(client, lambda key: self.rights.may_write(key))  # noqa: PLW0108 - the rights change
-        self.optional_watches = OptionalWatches(client)
+        self.optional_watches = OptionalWatches(client, self.optional_writes)
         self.cursors = CursorStore(client, layout, self.optional_writes)
         self.recent = RecentValues()
         self.page_cache = PageCache()

@@ -79,7 +79,7 @@ class RedisTransaction:
         self.hidden_keys: Collection[bytes] = ()
         """The waited keys whose turn has yet to come, so that no element may be popped there."""
         self.must_block = False
-        """Whether a blocking command must find nothing to pop, because it cannot write now."""
+        """Whether a blocking command must find nothing to pop, because its keys cannot be read."""
         self.stream_ends: dict[bytes, int] = {}
         """The last ids of streams, by stored key. They carry `$` from one XREAD to the next."""
         self.defers_saves = False

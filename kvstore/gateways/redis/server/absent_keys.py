@@ -11,7 +11,7 @@ from collections.abc import Collection
 from contextlib import aclosing
 from typing import Final
 
-from kvstore import AsyncWatch, HistoryGone
+from kvstore import AsyncWatch, HistoryGone, WatchesDisabled
 from kvstore.client import gateway_hooks
 from kvstore.gateways.redis.core.store import UserStore
 
@@ -45,7 +45,7 @@ class AbsentKeys:
             try:
                 if any(await asyncio.gather(*(self._has_changed(*each) for each in some))):
                     return True
-            except HistoryGone:
+            except HistoryGone, WatchesDisabled:
                 return True
         return False
 

@@ -211,7 +211,7 @@ class Attempt:
         if work.watched and await self._has_watched_changed(job):
             return WatchedKeyChanged()
         txn = RedisTransaction(buffer, work.database, work.protocol, may_block=work.may_block)
-        txn.must_block, txn.is_awaited = job.must_block, work.is_awaited
+        txn.is_awaited = work.is_awaited
         if work.stream_ends:
             txn.stream_ends = dict(work.stream_ends)
         try:
@@ -222,8 +222,6 @@ class Attempt:
             buffer.roll_back(savepoint)
             waiter = BlockedCommand(job, blocked, txn.stream_ends)
             self._new_waiters[waiter] = job
-            if job.must_block:  # no watch reports that a key is writable again
-                self.unserved_keys += waiter.keys
             return JobBlocked(waiter)
         except LimitExceeded as refusal:
             if work.is_pipeline:  # it may have served blocked commands, so the attempt must end

@@ -11,15 +11,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError
+from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError, WatchesDisabled
+from kvstore.client import gateway_hooks
 from kvstore.gateways.redis.core.command import CommandCall
 from kvstore.gateways.redis.core.replies import NULL_ARRAY
 from kvstore.gateways.redis.core.transaction import CommandBlocked
-from kvstore.gateways.redis.server.failures import is_temporary
+from kvstore.gateways.redis.server.failures import passes_by_itself
 from kvstore.gateways.redis.server.job import CommandJob, JobReplies, JobResult
 
 RETRY_S: Final = 0.2
@@ -29,6 +31,10 @@ _LINGER_S: Final = 0.5
 _LINGERING_MAX: Final = 64
 _LAST_READ_S: Final = 1.0
 """How long an XREAD that has timed out waits for one last read of its streams."""
+_POLLS_MAX: Final = 150
+"""Without a history, a key is read so many times, RETRY_S apart, before a watch is tried again."""
+_READ_ONLY_CHECK_S: Final = 5.0
+"""How often the gateway asks whether the keys of waiting pops have become read-only."""
 
 
 class BlockedCommand:
@@ -57,9 +63,9 @@ class BlockedCommand:
         """For each key, the value with which the command has last stayed blocked."""
         self.is_being_served = False
         """Whether a transaction that has not ended is running or has run the command."""
-        self.may_have_elements = job.must_block
-        """Whether the command has blocked without finding its keys empty: in an outage, or on
-        read-only keys. It must not time out before it has."""
+        self.may_have_elements = False
+        """Whether the command has blocked in an outage, without finding its keys empty. It must not
+        time out before it has."""
         self._fallback_result: JobResult | None = None
 
     @property
@@ -115,6 +121,7 @@ class BlockedCommands:
         self._keys: dict[bytes, _WatchedKey] = {}
         self._lingering: dict[bytes, asyncio.TimerHandle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._read_only_check: asyncio.Task[None] | None = None
 
     def __bool__(self) -> bool:
         return bool(self._keys)
@@ -151,6 +158,10 @@ class BlockedCommands:
                 self._lingering.pop(key).cancel()
             self._keys[key].waiters[waiter] = None
         waiter.result.add_done_callback(lambda _result: self._remove(waiter))
+        if self._read_only_check is None or self._read_only_check.done():
+            self._read_only_check = asyncio.create_task(self._refuse_read_only_pops())
+            self._tasks.add(self._read_only_check)
+            self._read_only_check.add_done_callback(self._tasks.discard)
 
     async def wait(self, waiter: BlockedCommand) -> JobResult:
         """Waits until `waiter` has a result or times out, and returns the result."""
@@ -185,6 +196,8 @@ class BlockedCommands:
         """Closes the watches. All waiters must have ended."""
         for key in list(self._keys):
             self._close(key)
+        if self._read_only_check is not None:
+            self._read_only_check.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _remove(self, waiter: BlockedCommand) -> None:
@@ -213,10 +226,32 @@ class BlockedCommands:
                             not self.has(key) or any(each.wakes_on_delete for each in self.of(key))
                         ):
                             self._wake(key)
+            except WatchesDisabled:
+                await self._poll(key)
             except KVStoreError as problem:
-                if not is_temporary(problem) and not isinstance(problem, HistoryGone):
+                if not passes_by_itself(problem) and not isinstance(problem, HistoryGone):
                     raise
             await asyncio.sleep(RETRY_S)
+
+    async def _poll(self, key: bytes) -> None:
+        for _ in range(_POLLS_MAX):
+            self._wake(key)
+            await asyncio.sleep(RETRY_S)
+
+    async def _refuse_read_only_pops(self) -> None:
+        """Tells the workers that a switchover has left behind. On empty keys, a pop writes nothing
+        that could be refused, and no watch reports that a key has become read-only."""
+        while self._keys:
+            await asyncio.sleep(_READ_ONLY_CHECK_S)
+            if keys := [key for key in self._keys if self._pops_of(key)]:
+                with suppress(KVStoreError):
+                    refusals = await gateway_hooks.lasting_read_only(self._client, keys)
+                    for key, refusal in refusals.items():
+                        for waiter in self._pops_of(key):
+                            waiter.end(refusal)
+
+    def _pops_of(self, key: bytes) -> list[BlockedCommand]:
+        return [each for each in self.of(key) if each.call.command.name != "XREAD"]
 
     def _on_watch_done(self, key: bytes, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)

@@ -17,6 +17,7 @@ from kvstore.gateways.redis.server.failures import (
     error_reply,
     is_outage,
     is_outcome_unknown,
+    is_unreachable,
 )
 from kvstore.gateways.redis.server.job import JobReplies, JobRequest, JobResult, TooSlowToShare
 from kvstore.gateways.redis.server.limits import (
@@ -87,7 +88,7 @@ async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list
     if isinstance(result, JobReplies):
         rest = calls[len(result.replies) :]
         return result.replies + await _run_parts(session, [rest]) if rest else result.replies
-    if isinstance(result, Unavailable) or is_outcome_unknown(result):
+    if is_unreachable(result) or is_outcome_unknown(result):
         return [error_reply(result)] * len(calls)
     if isinstance(result, TooSlowToShare):
         return await _run_parts(session, [[call] for call in calls])

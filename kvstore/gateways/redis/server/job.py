@@ -107,8 +107,6 @@ class CommandJob:
         """For a job without commands, the key whose blocked commands it serves."""
         self.waiters_max = sys.maxsize
         """How many blocked commands the job may serve."""
-        self.must_block = False
-        """Whether the job's blocking command has found its keys read-only, and so has to wait."""
         self.takes_turns = True
         """False once a full disk has refused the job, which may only delete the keys it lists."""
         self.size = 0

@@ -23,8 +23,8 @@ from typing import Any, Final
 from kvstore import (
     AsyncSnapshot,
     ClusterReplaced,
+    DiskFull,
     KVStoreError,
-    ReadOnly,
     SnapshotExpired,
     TransactionConflict,
     Unavailable,
@@ -36,7 +36,11 @@ from kvstore.gateways.redis.core.store import UserStore
 from kvstore.gateways.redis.core.transaction import CommandBlocked, RedisTransaction
 from kvstore.gateways.redis.server.attempt import Attempt, JobBatch, KeysInUse
 from kvstore.gateways.redis.server.blocking import RETRY_S, BlockedCommand, BlockedCommands
-from kvstore.gateways.redis.server.failures import is_outcome_unknown, is_temporary
+from kvstore.gateways.redis.server.failures import (
+    is_outcome_unknown,
+    is_unreachable,
+    passes_by_itself,
+)
 from kvstore.gateways.redis.server.job import (
     CommandJob,
     JobReplies,
@@ -441,7 +445,7 @@ class JobScheduler:
         """Returns the jobs to retry alone, after a `problem` that one of them may have caused."""
         to_retry = []
         for job in batch.jobs:
-            if isinstance(problem, Unavailable) and job.keys >= batch.keys:
+            if is_unreachable(problem) and job.keys >= batch.keys:
                 self._finish(job, problem)
             else:
                 job.runs_alone, job.timeout_factor = True, _TIMEOUT_FACTOR_AFTER_SHARING
@@ -460,11 +464,7 @@ class JobScheduler:
             job.waiters_max, job.runs_alone = waiters_max, True
             job.timeout_factor = _TIMEOUT_FACTOR_AFTER_SHARING
             return [job]
-        # A restore makes a prefix read-only for a while. Blocking commands wait for its end.
-        if isinstance(problem, ReadOnly) and job.is_blocking and not job.must_block:
-            job.must_block = job.runs_alone = True
-            return [job]
-        if attempt.buffer.turns and job.takes_turns and gateway_hooks.is_disk_full(problem):
+        if attempt.buffer.turns and job.takes_turns and isinstance(problem, DiskFull):
             job.takes_turns, job.runs_alone = False, True  # the key of the turn needs space
             return [job]
         if key is not None and isinstance(problem, Unavailable):
@@ -472,7 +472,7 @@ class JobScheduler:
                 gateway_hooks.require_own_cluster(self._store.client)
             except ClusterReplaced as replaced:
                 problem = replaced
-        if key is not None and not (is_temporary(problem) or isinstance(problem, ReadOnly)):
+        if key is not None and not passes_by_itself(problem):
             for waiter in list(attempt.served) or self.waiters.of(key):
                 waiter.end(problem)
         self._finish(job, problem)

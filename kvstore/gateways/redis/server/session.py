@@ -18,7 +18,7 @@ from kvstore.gateways.redis.core.replies import PushMessage, RedisError, Reply, 
 from kvstore.gateways.redis.scripting.script import sha1_of
 from kvstore.gateways.redis.server.absent_keys import AbsentKeys
 from kvstore.gateways.redis.server.blocking import RETRY_S, BlockedCommand
-from kvstore.gateways.redis.server.failures import passes_by_itself
+from kvstore.gateways.redis.server.failures import is_unreachable, passes_by_itself
 from kvstore.gateways.redis.server.job import JobRequest, JobResult
 from kvstore.gateways.redis.server.limits import HELD_SCRIPTS_MAX, SUBSCRIBER_BYTES_MAX
 from kvstore.gateways.redis.server.orphans import Orphans
@@ -146,7 +146,7 @@ class RedisSession:
         """Runs the commands in `work` in a transaction, and waits through outages and conflicts."""
         while True:
             result = await self.try_job(work)
-            must_split = work.is_pipeline and not isinstance(result, Unavailable)
+            must_split = work.is_pipeline and not is_unreachable(result)
             if must_split or not await self.waits_out(result):
                 return result
 

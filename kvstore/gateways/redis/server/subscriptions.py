@@ -17,7 +17,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Protocol
 
-from kvstore import AsyncClient, Change, KVStoreError
+from kvstore import AsyncClient, Change, KVStoreError, ReadOnly
+from kvstore.client import gateway_hooks
 from kvstore.gateways.redis.core.glob import compile_glob, literal_prefix
 from kvstore.gateways.redis.core.layout import KeyLayout
 from kvstore.gateways.redis.core.replies import PushMessage
@@ -33,6 +34,7 @@ from kvstore.gateways.redis.notifications.channels import (
 )
 from kvstore.gateways.redis.notifications.setting import NotificationSetting
 from kvstore.gateways.redis.notifications.watches import WatchGroup, expired_in
+from kvstore.gateways.redis.server.failures import is_outage
 from kvstore.gateways.redis.subscribers.own import OwnCounts
 from kvstore.gateways.redis.subscribers.stored import CHANNEL, PATTERN, topic_of
 from kvstore.gateways.redis.tracking.options import INVALIDATIONS
@@ -97,7 +99,7 @@ class Subscriptions:
                 await self._setting.refresh()
             revision = (await self._client.read(self._prefix)).receipt.revision
             self._update_watches()
-            await asyncio.gather(self._messages.wait_started(), self._expiries.wait_started())
+            await self._wait_for_watches()
             yield revision
         finally:
             self._subscribing_count -= 1
@@ -144,10 +146,15 @@ class Subscriptions:
         """Returns how many connections of all gateways subscribe to each of `channels`.
 
         Raises if other gateways cannot count this user's subscribers to them. Otherwise two
-        subscribers could each find that they are the only one, and both take a lock.
+        subscribers could each find that they are the only one, and both take a lock. A standby
+        counts without them, as a Redis replica does: such a lock belongs in the other cluster.
         """
         topics = [CHANNEL + each for each in channels]
-        await self.counts.wait_stored(topics)
+        try:
+            await self.counts.wait_stored(CHANNEL + x for x in channels if x in self.channels)
+        except ReadOnly:
+            if not await gateway_hooks.lasting_read_only(self._client, [self.counts.stored.prefix]):
+                raise
         sums = await self.counts.stored.sums(await self._other_owners(), topics)
         return [len(self.channels.get(each, ())) + sums[CHANNEL + each] for each in channels]
 
@@ -165,6 +172,14 @@ class Subscriptions:
         await self.counts.aclose()
         await self._expiries.aclose()
         await self._messages.aclose()
+
+    async def _wait_for_watches(self) -> None:
+        try:
+            await asyncio.gather(self._messages.wait_started(), self._expiries.wait_started())
+        except KVStoreError as problem:
+            if is_outage(problem):
+                await self.counts.stored.store.optional_writes.require_space(self._prefix)
+            raise
 
     async def _other_owners(self) -> list[bytes]:
         return [each for each in await self.counts.stored.owners() if each != self.counts.owner]

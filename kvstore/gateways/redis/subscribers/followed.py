@@ -30,8 +30,8 @@ class FollowedCounts:
     def __init__(self, gateway: bytes) -> None:
         self.gateway = gateway
         """How the names of this gateway's owners begin."""
-        self._owners: set[bytes] = set()
-        """The owners with a valid lease."""
+        self._owners: dict[bytes, int] = {}
+        """The owners with a valid lease, and its revision."""
         self._counts: dict[bytes, dict[bytes, int]] = {}
         """By topic and owner."""
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
@@ -86,14 +86,24 @@ class FollowedCounts:
         return self._checks_left >= 0
 
     async def _catch_up(self, login: StoredCounts) -> None:
-        """Waits briefly for the subscriptions that any gateway has confirmed so far."""
+        """Waits briefly for the changes of subscriptions that any gateway has confirmed so far."""
         with suppress(TimeoutError, KVStoreError):
             async with asyncio.timeout(_CATCH_UP_S):
-                leases = login.store.client.scan_records(prefix=login.leases_prefix)
-                newest = max([record.mod_revision async for _key, record in leases], default=0)
-                while self._revision < newest:
-                    self._has_advanced.clear()
-                    await self._has_advanced.wait()
+                while not await self._has_caught_up(login):
+                    pass
+
+    async def _has_caught_up(self, login: StoredCounts) -> bool:
+        """Reads the leases, and waits for the watch to deliver them. A deleted lease has no
+        revision, so this returns False if one that has appeared meanwhile may have ended."""
+        known, prefix = self._owners.copy(), login.leases_prefix
+        leases = login.store.client.scan_records(prefix=prefix)
+        stored = {key.removeprefix(prefix): each.mod_revision async for key, each in leases}
+        newest = max(stored.values(), default=0)
+        ended = {each for each in known.items() if each[0] not in stored}
+        while self._revision < newest or not self._owners.items().isdisjoint(ended):
+            self._has_advanced.clear()
+            await self._has_advanced.wait()
+        return self._owners.keys() <= stored.keys()
 
     async def _run(self, login: StoredCounts, start: asyncio.Future[Unavailable | None]) -> None:
         client, outage = login.store.client, None
@@ -115,7 +125,7 @@ class FollowedCounts:
             if not start.done():
                 self._pause()
         finally:
-            self._owners, self._counts, self._matchers = set(), {}, {}
+            self._owners, self._counts, self._matchers = {}, {}, {}
             self._login, self._start, self._revision = None, None, 0
             if not start.done():
                 start.set_result(outage)
@@ -132,9 +142,9 @@ class FollowedCounts:
             owner = key.removeprefix(login.leases_prefix)
             self._revision = max(self._revision, revision)
             self._has_advanced.set()
-            self._owners.discard(owner)
+            self._owners.pop(owner, None)
             if (value or b"").startswith(login.lease_start) and not owner.startswith(self.gateway):
-                self._owners.add(owner)
+                self._owners[owner] = revision
 
     def _note_count(self, owner: bytes, topic: bytes, count: int) -> None:
         if topic not in self._counts:

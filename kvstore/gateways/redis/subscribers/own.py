@@ -68,13 +68,13 @@ class OwnCounts:
         self._is_due.set()
 
     async def wait_stored(self, topics: Iterable[bytes]) -> None:
-        """Waits until other gateways count the current subscribers of `topics`.
+        """Waits until other gateways count exactly the current subscribers of `topics`.
 
         Raises the error of a write. Returns at once if the user may not store counts.
         """
         last = self._changes
         for topic in topics:
-            while self._is_awaited(topic, last) and self.stored.may_write:
+            while self._unsaved.get(topic, last + 1) <= last and self.stored.may_write:
                 self._is_due.set()
                 if (problem := await asyncio.shield(self._write_end)) is None:
                     continue
@@ -93,9 +93,6 @@ class OwnCounts:
                 async with asyncio.timeout(_CLOSE_S):
                     if lease := await self.stored.lease_of(self.owner):
                         await self.stored.remove(self.owner, lease)
-
-    def _is_awaited(self, topic: bytes, last_change: int) -> bool:
-        return topic in self._counts and self._unsaved.get(topic, last_change + 1) <= last_change
 
     def _forget_ended_topics(self) -> None:
         """Bounds the memory while writes fail. The next write looks up what there is to delete."""

@@ -16,7 +16,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-from kvstore import AsyncClient, AsyncTransaction, KVStoreError
+from kvstore import AsyncClient, AsyncTransaction, BatchFailed, KVStoreError
 from kvstore.gateways.redis.tree import layout
 from kvstore.gateways.redis.tree.errors import StalePage
 from kvstore.gateways.redis.tree.layout import RootLocation
@@ -87,7 +87,10 @@ class StoredPages:
             await self._kv.put(garbage, layout.encode_garbage_list(listed))
         for start in range(0, len(numbers), _PAGES_PER_CALL):
             batch = numbers[start : start + _PAGES_PER_CALL]
-            await self._kv.put_many({self._page_key(number): pages[number] for number in batch})
+            try:
+                await self._kv.put_many({self._page_key(each): pages[each] for each in batch})
+            except BatchFailed as problem:  # its cause decides whether the command waits
+                raise next(iter(problem.failed.values())) from None
             for number in batch:
                 self._checksums[number] = xxh3_64_intdigest(pages[number])
 

@@ -19,6 +19,7 @@ from kvstore.gateways.redis.core.replies import (
     syntax_error,
 )
 from kvstore.gateways.redis.server.commands.information import REDIS_VERSION
+from kvstore.gateways.redis.server.commands.pubsub import end_subscriptions
 from kvstore.gateways.redis.server.session import RedisSession
 from kvstore.gateways.redis.server.users import wrong_password
 
@@ -105,6 +106,7 @@ async def _quit(session: RedisSession, _arguments: list[bytes]) -> Reply:
 
 @group.command("RESET", 1, keys=NO_KEYS)
 async def _reset(session: RedisSession, _arguments: list[bytes]) -> Reply:
+    await end_subscriptions(session)
     session.set_user(None)
     session.queued, session.watched = None, {}
     session.database, session.protocol, session.name = 0, 2, b""

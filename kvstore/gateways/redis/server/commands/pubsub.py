@@ -44,6 +44,9 @@ class _Kind(NamedTuple):
         return PushMessage([self.letter + verb, name, count])
 
 
+_KINDS: Final = _Kind(b""), _Kind(b"p"), _Kind(b"s", SHARD)
+
+
 async def _subscribe(kind: _Kind, session: RedisSession, names: list[bytes]) -> Reply:
     user, stored_names = session.user, [kind.stored_prefix + name for name in names]
     if session.subscriptions + len(names) > SUBSCRIPTIONS_MAX:
@@ -70,26 +73,40 @@ async def _subscribe(kind: _Kind, session: RedisSession, names: list[bytes]) -> 
 
 
 async def _wait_until_counted(session: RedisSession, topics: list[bytes]) -> None:
-    """Waits through outages. If writes are refused, the subscriber is counted later."""
-    while True:
+    """Waits through outages. If writes are refused, other gateways learn the counts later."""
+    while topics:
         try:
-            return await session.user.subscriptions.counts.wait_stored(topics)
+            await session.user.subscriptions.counts.wait_stored(topics)
+            return
         except KVStoreError as problem:
             if not await session.waits_out(problem):
-                return None
+                return
 
 
 async def _unsubscribe(kind: _Kind, session: RedisSession, names: list[bytes]) -> Reply:
     subscribed = kind.subscribed(session)
-    confirmations = []
+    confirmations, ended = [], []
     for name in names or [stored.removeprefix(kind.stored_prefix) for stored in subscribed]:
         if (stored := kind.stored_prefix + name) in subscribed:
             del subscribed[stored]
             session.user.subscriptions.remove(session, stored, is_pattern=kind.is_pattern)
+            ended.append(topic_of(stored, is_pattern=kind.is_pattern))
         confirmations.append(kind.confirmation(session, b"unsubscribe", name))
+    await _wait_until_counted(session, ended)
     return _send_confirmations(
         session, confirmations or [kind.confirmation(session, b"unsubscribe", None)]
     )
+
+
+async def end_subscriptions(session: RedisSession) -> None:
+    """Ends all subscriptions without confirmations, and waits until no gateway counts them."""
+    topics = [
+        topic_of(stored, is_pattern=kind.is_pattern)
+        for kind in _KINDS
+        for stored in kind.subscribed(session)
+    ]
+    session.unsubscribe_all()
+    await _wait_until_counted(session, topics)
 
 
 def _send_confirmations(session: RedisSession, confirmations: list[PushMessage]) -> Reply:
@@ -98,7 +115,7 @@ def _send_confirmations(session: RedisSession, confirmations: list[PushMessage])
     return confirmations[-1]
 
 
-for _kind in (_Kind(b""), _Kind(b"p"), _Kind(b"s", SHARD)):
+for _kind in _KINDS:
     _letter = _kind.letter.upper().decode()
     group.command(f"{_letter}SUBSCRIBE", -2, keys=NO_KEYS)(partial(_subscribe, _kind))
     group.command(f"{_letter}UNSUBSCRIBE", -1, keys=NO_KEYS)(partial(_unsubscribe, _kind))
