@@ -58,6 +58,7 @@ def _take_screenshot(page: Page, name: str, last: str) -> None:
     page.resize(_WIDTH, 1000)
     end = page.run(f"document.querySelector('{last}').getBoundingClientRect().bottom + scrollY")
     page.resize(_WIDTH, round(end) + 16)
+    page.run("scrollTo(0, 0)")
     time.sleep(0.5)  # the charts need to be redrawn
     file = FOLDER / f"dashboard-{name}.png"
     page.picture(file)

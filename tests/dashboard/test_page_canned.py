@@ -124,6 +124,10 @@ def test_each_state_of_a_node_has_its_word_and_its_colour(page: Page, canned: Ca
 def test_what_no_node_has_reported_is_unknown(page: Page, canned: CannedClient) -> None:
     canned.found = replace(cluster_of(down="n1 n2"), shape=None)
     wait_for_text(page, "#balance", "Whether partitions move is unknown.")
+    canned.found = None
+    wait_for_text(page, "#callers-note", "Unknown until the nodes report again.")
+    table, note = each_of(page, "#callers, #callers-note", "getBoundingClientRect().toJSON()")
+    assert note["top"] >= table["bottom"], "the table covers the note"
 
 
 def test_a_tab_forgets_the_former_run_of_the_command(

@@ -103,7 +103,8 @@ def summarize_health(
     `is_refused` means that the nodes denied this user access.
     """
     if is_refused:
-        return _summarize_denial("The cluster denies you access", problem or "")
+        advice = "Run this command again with a valid login."
+        return _summarize_denial("The cluster denies you access", problem or "", advice)
     if status is None or problem is not None:
         return _summarize_no_response(status, problem)
     found = (
@@ -121,8 +122,9 @@ def summarize_health(
     )
 
 
-def _summarize_denial(sentence: str, problem: str) -> HealthSummary:
-    return HealthSummary(Severity.UNKNOWN, sentence, (f"{problem[:1].upper()}{problem[1:]}",))
+def _summarize_denial(sentence: str, problem: str, *more: str) -> HealthSummary:
+    reason = f"{problem[:1].upper()}{problem[1:].removesuffix('.')}."
+    return HealthSummary(Severity.UNKNOWN, sentence, (reason, *more))
 
 
 def _summarize_recovery(status: ClusterStatus) -> HealthSummary | None:
