@@ -121,7 +121,7 @@ def report_missing_key(key: bytes, cluster: str = "") -> int:
     """Prints that `key` does not exist, and returns exit code 1. `cluster` has the options that a
     suggested command needs."""
     hint = ""
-    if key.endswith(b"*"):
+    if b"*" in key:
         hint = f"; * is no pattern, but kvstore scan{instead_of_pattern(key)}{cluster} lists keys"
     print_message(f"there is no key {shortened(key)}{hint}")
     return ExitCode.NO

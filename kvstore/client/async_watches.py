@@ -22,6 +22,7 @@ class AsyncWatches(AsyncReader[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         cursor: str | None = None,
         previous: bool = False,
         keys_only: bool = False,
@@ -33,6 +34,9 @@ class AsyncWatches(AsyncReader[V]):
         delivers every change made after that. Within a partition, changes arrive in order and
         without duplicates. There is no order across partitions.
 
+        With `match`, the client receives the changes of all keys that begin as the pattern does,
+        and delivers those that match.
+
         The watch's `cursor` is its current position. Pass it as `cursor` to resume from there, with
         or without the same keys. The watch raises HistoryGone if the cluster no longer has the
         changes that come next.
@@ -42,7 +46,7 @@ class AsyncWatches(AsyncReader[V]):
         only to starting the watch: after that, the watch waits out any outage of the cluster.
         """
         self._usage.range("watch", prefix, start, end)
-        since = parse_watch_arguments(self._prefix, key, prefix, start, end, cursor)
+        since = parse_watch_arguments(self._prefix, key, prefix, start, end, cursor, match)
         options = (previous, keys_only, timeout_s)
         return make_watch(self._core, self._prefix, self._codec, since, *options)
 
@@ -53,6 +57,7 @@ class AsyncWatches(AsyncReader[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         previous: bool = False,
         keys_only: bool = False,
         timeout_s: float | None = None,
@@ -67,7 +72,9 @@ class AsyncWatches(AsyncReader[V]):
         the snapshot.
         """
         self._usage.range("watch", prefix, start, end)
-        since = parse_watch_arguments(self._prefix, key, prefix, start, end, None, snapshot=True)
+        since = parse_watch_arguments(
+            self._prefix, key, prefix, start, end, None, match, snapshot=True
+        )
         options = (previous, keys_only, timeout_s)
         return make_watch(self._core, self._prefix, self._codec, since, *options)
 

@@ -3,8 +3,8 @@
 ```
 request    u8 format = 1 | u8 flags (1: keys only) | u32 limit (0: none) | u32 bytes max
            list [start, end]
-           u8 format = 2 | u8 flags (1: keys only, 2: reverse, 4: count, 8: sizes) | u32 limit
-           u32 bytes max | u8 view action | u64 view | list [start, end]
+           u8 format = 2 | u8 flags (1: keys only, 2: reverse, 4: count, 8: sizes, 16: pattern)
+           u32 limit | u32 bytes max | u8 view action | u64 view | list [start, end, key pattern]
 page       u8 format = 1 | u8 more | list of keys | list of records (empty when keys only)
            u8 format = 2 | u8 more | u64 revision | u64 count | list of keys | list of records
 size       u32 length of the value | u8 has a TTL; replaces each record in a scan of sizes
@@ -13,6 +13,10 @@ size       u32 length of the value | u8 has a TTL; replaces each record in a sca
 A `view` is a snapshot that the node keeps open for the scan. An absent `end` means no upper bound.
 `more` says that the page ended before the range did. Format 1 is used whenever it suffices.
 
+With a key pattern (glob.py), the limits apply to the keys that the node examines. The page has
+those that match. A page with `more` ends with the last key that was examined, so that the next page
+can begin there; if that key does not match, its record is empty. Patterns need feature level 10.
+
 A consistent scan is a series of short reads of one view. A stream would tie the scan to one
 connection and one pace. The client chooses the view's id, so a retried request finds the same view.
 Each page carries the view's revision, and the client compares them: a scan never mixes two moments.
@@ -20,9 +24,12 @@ Each page carries the view's revision, and the client compares them: a scan neve
 
 from __future__ import annotations
 
+import re
+from bisect import bisect_right
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum, unique
+from itertools import accumulate
 from math import ceil, sqrt
 from struct import Struct, unpack
 from typing import Final
@@ -34,15 +41,20 @@ from kvstore.codec.byteslist import (
     encode_list,
     encode_optional_list,
 )
+from kvstore.codec.glob import KeyPattern, decode_pattern, encode_pattern, parse_glob
 from kvstore.codec.record import HEADER_BYTES, record_expiry_ms
 
 SCAN_FORMAT: Final = 1
 WIDE_SCAN_FORMAT: Final = 2
+MATCHING_STEPS_MAX: Final = 2_000_000
+"""The most comparisons of bytes that a page's pattern may need, which take about 5 ms."""
+_FIRST_WORD: Final = rb"(?s)[^A-Za-z0-9\x80-\xff]*[A-Za-z0-9\x80-\xff]++."
 _WIDE: Final = bytes((WIDE_SCAN_FORMAT,))
 _KEYS_ONLY: Final = 1
 _REVERSE: Final = 2
 _COUNT: Final = 4
 _SIZES: Final = 8
+_PATTERN: Final = 16
 _SIZE: Final = Struct("<I?")
 _REQUEST: Final = Struct("<BBII")
 _WIDE_REQUEST: Final = Struct("<BBIIBQ")
@@ -93,6 +105,7 @@ class Scan:
     """The view's id, which the caller picks randomly and uses in all partitions of one scan."""
     sizes: bool = False
     """Whether to return the size of each record in its place."""
+    pattern: KeyPattern | None = None
 
     def __init__(
         self,
@@ -106,6 +119,7 @@ class Scan:
         view_action: ViewAction = ViewAction.NONE,
         view: int = 0,
         sizes: bool = False,
+        pattern: KeyPattern | None = None,
     ) -> None:
         self.start = start
         self.end = end
@@ -117,6 +131,7 @@ class Scan:
         self.view_action = view_action
         self.view = view
         self.sizes = sizes
+        self.pattern = pattern
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -155,6 +170,7 @@ def encode_scan(scan: Scan) -> bytes:
         | (_REVERSE if scan.reverse else 0)
         | (_COUNT if scan.count else 0)
         | (_SIZES if scan.sizes else 0)
+        | (0 if scan.pattern is None else _PATTERN)
     )
     if flags & ~_KEYS_ONLY or scan.view_action or scan.view:
         action, view = scan.view_action, scan.view
@@ -163,6 +179,8 @@ def encode_scan(scan: Scan) -> bytes:
         )
     else:
         header = _REQUEST.pack(SCAN_FORMAT, flags, scan.limit, scan.bytes_max)
+    if scan.pattern is not None:
+        return header + encode_optional_list((scan.start, scan.end, *encode_pattern(scan.pattern)))
     return header + encode_optional_list((scan.start, scan.end))
 
 
@@ -175,9 +193,10 @@ def decode_scan(data: bytes) -> Scan:
         raise CodecError(f"{len(data)} bytes are not a scan of format {formats}")
     _format, flags, limit, bytes_max, *of_view = header.unpack_from(data)
     action, view = of_view or (0, 0)
-    bounds, position = decode_optional_list(data, header.size, 2)
-    known = _KEYS_ONLY | _REVERSE | _COUNT | _SIZES if is_wide else _KEYS_ONLY
-    if len(bounds) != 2 or bounds[0] is None or position != len(data) or flags & ~known:
+    fields = 3 if flags & _PATTERN else 2
+    bounds, position = decode_optional_list(data, header.size, fields)
+    known = _KEYS_ONLY | _REVERSE | _COUNT | _SIZES | _PATTERN if is_wide else _KEYS_ONLY
+    if len(bounds) != fields or bounds[0] is None or position != len(data) or flags & ~known:
         raise CodecError("a scan has a start, an end and known flags")
     if action >= len(_VIEW_ACTIONS) or (is_wide and not (flags & ~_KEYS_ONLY or action or view)):
         raise CodecError(
@@ -194,6 +213,7 @@ def decode_scan(data: bytes) -> Scan:
         _VIEW_ACTIONS[action],
         view,
         bool(flags & _SIZES),
+        decode_pattern(bounds[2:]) if flags & _PATTERN else None,
     )
 
 
@@ -225,6 +245,32 @@ def decode_page(data: bytes) -> Page:
     if position != len(data) or (records and len(records) != len(keys)):
         raise CodecError("a page's lists differ in length or are followed by more bytes")
     return Page(keys, records, bool(data[1]), revision, count)
+
+
+def without_pattern(scan: Scan) -> Scan:
+    """Returns the scan whose page `matching_page` needs."""
+    return replace(scan, pattern=None, count=False, keys_only=scan.keys_only or scan.count)
+
+
+def matching_page(page: Page, pattern: KeyPattern, *, counts: bool) -> Page:
+    """Returns the rows of `page` that match `pattern`, or their number if `counts`.
+
+    The result ends earlier than `page` if matching all keys could take too long.
+    """
+    glob, keys = parse_glob(pattern.glob), page.keys
+    if glob.steps_per_byte:
+        totals = list(accumulate(map(len, keys)))
+        keys = keys[: max(1, bisect_right(totals, MATCHING_STEPS_MAX // glob.steps_per_byte))]
+    matches, offset, more = glob.matches, pattern.offset, page.more or len(keys) < len(page.keys)
+    found = [at for at, key in enumerate(keys) if matches(key, offset)]
+    if counts:
+        return Page(keys[-1:] if more else (), (), more, page.revision, len(found))
+    matching = [keys[at] for at in found]
+    records = [page.records[at] for at in found] if page.records else []
+    if more and found[-1:] != [len(keys) - 1]:
+        matching.append(keys[-1])
+        records += [b""] if page.records else []
+    return Page(matching, records, more, page.revision)
 
 
 def pack_sizes(records: Sequence[bytes]) -> list[bytes]:
@@ -274,3 +320,14 @@ def prefix_end(prefix: bytes) -> bytes | None:
     """Returns the smallest key above all keys that start with `prefix`, or None if none exists."""
     stripped = prefix.rstrip(b"\xff")
     return stripped[:-1] + bytes((stripped[-1] + 1,)) if stripped else None
+
+
+def is_whole_bound(prefix: bytes, bound: bytes) -> bool:
+    """Returns whether `bound` is plainly a whole key, and not meant to be relative to `prefix`.
+
+    A whole key shares the first word of the prefix and its separator, as "log/" of "log/2026/".
+    """
+    if not bound or bound.startswith(prefix) or bound == prefix_end(prefix):
+        return True
+    word = re.match(_FIRST_WORD, prefix)
+    return word is not None and bound.startswith(word[0])

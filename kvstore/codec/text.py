@@ -69,9 +69,13 @@ def path_argument(path: object) -> str:
     return to_shell_word(f"{'./' * text.startswith('-')}{text}".encode(errors="surrogateescape"))
 
 
-def instead_of_pattern(pattern: bytes) -> str:
-    """Returns the option that selects the keys of a `pattern` that ends in *, after a space."""
-    return prefix_option(pattern.rstrip(b"*")) or " --all"
+def instead_of_pattern(pattern: bytes, *, may_match: bool = True) -> str:
+    """Returns the option that selects the keys of a `pattern` with a *, after a space. Without
+    `may_match`, the command has no --match, and the pattern must end in *."""
+    prefix = pattern.rstrip(b"*")
+    if may_match and b"*" in prefix:
+        return prefix_option(pattern, "--match")
+    return prefix_option(prefix) or " --all"
 
 
 def to_cell(data: bytes) -> str:

@@ -4,16 +4,17 @@
 text       base64 (URL alphabet, no padding) of: body | u32 CRC32C of the body      little-endian
 
 cursor     u8 format = 1 | u8 flags (1: reverse, 2: one level)
-           list [cluster id, start, end, last key]
+           list [cluster id, start, end, last key, key pattern]
 pinned     u8 format = 2 | u8 flags | list | u64 view | u32 n | n × (u32 partition | u64 revision)
-watch      u8 format = 3 | u8 flags = 0 | list [cluster id, start, end, covered]
+watch      u8 format = 3 | u8 flags = 0 | list [cluster id, start, end, covered, key pattern]
            u32 n | n × (u32 partition | u64 revision)
 session    u8 format = 1 | u8 n | n bytes cluster id | u32 m | m × (u32 partition | u64 index)
 ```
 
 A scan cursor records the position of a scan over all partitions. An absent `end` means no upper
 bound, and an absent last key means that no key has been returned yet. A pinned cursor belongs to a
-consistent scan, and resumes in the same per-partition snapshots.
+consistent scan, and resumes in the same per-partition snapshots. Only the cursors of a scan or
+watch with a pattern (glob.py) have the last field.
 
 A watch cursor records the watch's progress in each partition. During the watch's initial scan,
 `covered` is the last key returned; the keys up to it are current as of the cursor's revisions.
@@ -37,6 +38,7 @@ from typing import Final
 import google_crc32c
 
 from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_optional_list
+from kvstore.codec.glob import KeyPattern, decode_pattern, encode_pattern
 
 CURSOR_FORMAT: Final = 1
 PINNED_CURSOR_FORMAT: Final = 2
@@ -71,6 +73,7 @@ class Cursor:
     """The view's revision in each partition."""
     is_one_level: bool = False
     """Whether the scan lists names up to a separator, which the caller must pass again."""
+    pattern: KeyPattern | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,11 +90,18 @@ class WatchCursor:
     no key yet; None if there is no initial scan or it has finished."""
     revisions: Mapping[int, int] = field(default_factory=dict)
     """The revision up to which all changes were delivered, by partition. Empty before the start."""
+    pattern: KeyPattern | None = None
 
 
 def encode_cursor(cursor: Cursor) -> str:
     """Encodes a scan cursor as text."""
-    fields = (cursor.cluster_id.encode(), cursor.start, cursor.end, cursor.last)
+    fields = (
+        cursor.cluster_id.encode(),
+        cursor.start,
+        cursor.end,
+        cursor.last,
+        *encode_pattern(cursor.pattern),
+    )
     number = PINNED_CURSOR_FORMAT if cursor.view else CURSOR_FORMAT
     header = _HEADER.pack(number, _REVERSE * cursor.reverse | _ONE_LEVEL * cursor.is_one_level)
     body = header + encode_optional_list(fields)
@@ -116,20 +126,36 @@ def decode_cursor(text: str) -> Cursor:
             revisions = _decode_pairs(body[position + _VIEW.size :], count)
         elif position != len(body):
             raise ValueError("more bytes follow")
-        cluster_id, start, end, last = fields
+        cluster_id, start, end, last, *rest = fields
         if cluster_id is None or start is None or (last is not None and not cluster_id):
             raise ValueError("a field is missing")
         if flags & ~(_REVERSE | _ONE_LEVEL) or bool(view) != (number == PINNED_CURSOR_FORMAT):
             raise ValueError("it has unknown flags, or no view")
         reverse, is_one_level = bool(flags & _REVERSE), bool(flags & _ONE_LEVEL)
-        return Cursor(cluster_id.decode(), start, end, reverse, last, view, revisions, is_one_level)
+        return Cursor(
+            cluster_id.decode(),
+            start,
+            end,
+            reverse,
+            last,
+            view,
+            revisions,
+            is_one_level,
+            decode_pattern(rest),
+        )
     except (error, ValueError) as problem:
         raise CodecError("it does not follow its format") from problem
 
 
 def encode_watch_cursor(cursor: WatchCursor) -> str:
     """Encodes a watch cursor as text."""
-    fields = (cursor.cluster_id.encode(), cursor.start, cursor.end, cursor.covered)
+    fields = (
+        cursor.cluster_id.encode(),
+        cursor.start,
+        cursor.end,
+        cursor.covered,
+        *encode_pattern(cursor.pattern),
+    )
     header = _HEADER.pack(WATCH_CURSOR_FORMAT, 0)
     count = _U32.pack(len(cursor.revisions))
     return _encode_text(
@@ -149,10 +175,12 @@ def decode_watch_cursor(text: str) -> WatchCursor:
     try:
         (count,) = _U32.unpack_from(body, position)
         revisions = _decode_pairs(body[position + _U32.size :], count)
-        cluster_id, start, end, covered = fields
+        cluster_id, start, end, covered, *rest = fields
         if not cluster_id or start is None or not revisions:
             raise ValueError("a field is missing")
-        return WatchCursor(cluster_id.decode(), start, end, covered, revisions)
+        return WatchCursor(
+            cluster_id.decode(), start, end, covered, revisions, decode_pattern(rest)
+        )
     except (error, ValueError) as problem:
         raise CodecError("it does not follow its format") from problem
 

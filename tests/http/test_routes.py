@@ -91,6 +91,19 @@ def test_what_libraries_send_for_none_is_accepted(http: Http, kv: Client) -> Non
     )
 
 
+def test_a_listing_takes_a_pattern(http: Http) -> None:
+    for key in ("run/1/state", "run/1/log", "run/2/state", "run/2/zip"):
+        http.key("PUT", key, b"v")
+    first = json.loads(http("GET", "/v1/kv?match=run/*/state&limit=1").body)
+    second = json.loads(http("GET", f"/v1/kv?match=run/*/state&cursor={first['cursor']}").body)
+    assert [each["key"] for each in first["items"] + second["items"]] == [
+        "run/1/state",
+        "run/2/state",
+    ]
+    assert second["cursor"] is None
+    assert http("GET", "/v1/kv?match=" + "*a" * 300).status == 400
+
+
 def test_head_of_a_listing_has_the_headers_of_get(http: Http) -> None:
     reply, size = http("HEAD", "/v1/kv"), len(http("GET", "/v1/kv").body)
     assert (reply.status, reply.headers["Content-Length"]) == (200, str(size))

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from kvstore import PermissionDenied, ReadOnly
 from kvstore.gateways.redis.core.glob import compile_glob
 from tests.redis.conftest import Commands
 
+PIECES = (b"a", b"\0", b"\xff")
 NAMES = [b"", *(b"key:%03d" % number for number in range(250)), b"\xff", b"\xff\x01", b"\xff\xff"]
 
 
@@ -67,6 +70,14 @@ async def test_a_scan_filters_by_pattern_and_type(filled: Commands) -> None:
     await filled("RPUSH key:10list a")
     assert await filled("SCAN 0 MATCH key:10? COUNT 5") == [b"0", NAMES[101:111]]
     assert await filled("SCAN 0 TYPE list COUNT 1000") == [b"0", [b"key:10list"]]
+
+
+async def test_the_nodes_filter_hides_no_name_that_begins_with_the_reserved_byte(redis):
+    names = sorted(b"".join(each) for size in (1, 2) for each in product(PIECES, repeat=size))
+    await redis("MSET", *(word for name in names for word in (name, 1)))
+    for size in (1, 2, 3):
+        for pattern in map(b"".join, product((*PIECES, b"*", b"?", b"[^a]"), repeat=size)):
+            assert await redis("KEYS", pattern) == list(filter(compile_glob(pattern), names))
 
 
 async def test_a_transaction_lists_its_own_writes(redis: Commands) -> None:

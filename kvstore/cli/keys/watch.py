@@ -48,6 +48,7 @@ def add_watch(parser: Parser) -> None:
       kvstore watch config
       kvstore watch --prefix user/ --output json | jq .value
       kvstore watch --prefix user/ --snapshot
+      kvstore watch --match 'run/*/state'
       kvstore watch --prefix job/ --limit 1
 
     A new TTL appears as a put. The command also ends on SIGTERM, which gives exit code 143 if
@@ -77,7 +78,7 @@ def _watch(options: Options, args: Namespace) -> int:
             "--cursor resumes a watch, and --snapshot starts with the existing keys: give only"
             " one of them"
         )
-    if (selected := args.prefix or args.key or b"").endswith(b"*"):
+    if b"*" in (selected := args.prefix or args.key or b""):
         plain, name = instead_of_pattern(selected), "--prefix" if args.prefix else "KEY"
         print_message(f"{name} takes no pattern; if * is not part of the keys, use{plain}")
 

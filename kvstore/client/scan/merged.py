@@ -77,15 +77,17 @@ def is_mergeable(dispatcher: Dispatcher, pages: LivePageSource, rest: ScanRange)
     """Returns whether a merged scan can read `rest`, and would save requests."""
     if pages.kind is not ScanSection or rest.is_empty or not dispatcher.cluster.can_merge_scans:
         return False
+    if rest.pattern is not None and rest.pattern_for_nodes(dispatcher.cluster.level) is None:
+        return False
     return len(rest.partitions(dispatcher.partitions)) > 1
 
 
 def merged_query(rest: ScanRange, counts: bool) -> bytes:
     """Returns the encoded request for the rows of `rest`, or for their number if `counts`."""
     limit = 0 if rest.separator else min(rest.limit or 0, MERGED_KEYS_MAX + 1)
-    return encode_scan(
-        Scan(rest.start, rest.end, limit, MERGED_BYTES_MAX, rest.keys_only, rest.reverse, counts)
-    )
+    scan = Scan(rest.start, rest.end, limit, MERGED_BYTES_MAX, rest.keys_only, rest.reverse, counts)
+    scan.pattern = rest.pattern
+    return encode_scan(scan)
 
 
 def rows_of(page: Page, rest: ScanRange) -> list[Row]:

@@ -5,12 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from kvstore.cluster.levels import SCAN_PATTERNS
 from kvstore.codec.byteslist import CodecError
+from kvstore.codec.glob import PATTERN_BYTES_MAX, KeyPattern, parse_glob
 from kvstore.codec.routing import partition_for, routing_key
 from kvstore.codec.scan import prefix_end
 from kvstore.codec.tokens import Cursor, decode_cursor
 from kvstore.errors import InvalidArgument
-from kvstore.operations.arguments import UNSET, checked_flag, checked_limit, optional_bytes
+from kvstore.operations.arguments import (
+    UNSET,
+    as_bytes,
+    checked_flag,
+    checked_limit,
+    optional_bytes,
+)
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -27,6 +35,8 @@ class ScanRange:
     separator: bytes = b""
     """If given, the keys that contain it from the offset `level_at` on are listed as one name."""
     level_at: int = 0
+    pattern: KeyPattern | None = None
+    """What the keys, or the names of a level, must also match."""
 
     def __init__(
         self,
@@ -37,6 +47,7 @@ class ScanRange:
         reverse: bool = False,
         separator: bytes = b"",
         level_at: int = 0,
+        pattern: KeyPattern | None = None,
     ) -> None:
         self.start = start
         self.end = end
@@ -45,6 +56,7 @@ class ScanRange:
         self.reverse = reverse
         self.separator = separator
         self.level_at = level_at
+        self.pattern = pattern
 
     @property
     def is_empty(self) -> bool:
@@ -69,6 +81,10 @@ class ScanRange:
         at = key.find(self.separator, self.level_at) if self.separator else -1
         return key if at < 0 else key[: at + len(self.separator)]
 
+    def pattern_for_nodes(self, level: int) -> KeyPattern | None:
+        """Returns the pattern, if the nodes of a cluster at feature `level` can apply it."""
+        return None if self.separator or level < SCAN_PATTERNS else self.pattern
+
     def rest_after(self, key: bytes) -> ScanRange:
         """Returns the rest of the range after `key` and all keys of its name, in scan direction.
 
@@ -82,13 +98,26 @@ class ScanRange:
             after = prefix_end(name) if has_more_keys else name + b"\0"
             start, limit = (start, 0) if after is None else (max(after, start), limit)
         return ScanRange(
-            start, end, limit, self.keys_only, self.reverse, self.separator, self.level_at
+            start,
+            end,
+            limit,
+            self.keys_only,
+            self.reverse,
+            self.separator,
+            self.level_at,
+            self.pattern,
         )
 
     def cursor(self) -> Cursor:
         """Returns the cursor at the start of a scan of this range."""
         return Cursor(
-            "", self.start, self.end, self.reverse, None, is_one_level=bool(self.separator)
+            "",
+            self.start,
+            self.end,
+            self.reverse,
+            None,
+            is_one_level=bool(self.separator),
+            pattern=self.pattern,
         )
 
 
@@ -99,18 +128,52 @@ def is_within(prefix: bytes, start: bytes, end: bytes | None) -> bool:
 
 
 def parse_range(
-    client_prefix: bytes, prefix: object, start: object, end: object, limit: object = None
+    client_prefix: bytes,
+    prefix: object,
+    start: object,
+    end: object,
+    limit: object = None,
+    match: object = None,
 ) -> ScanRange:
-    """Returns the range of keys with start ≤ key < end that begin with `prefix`; each is optional.
+    """Returns the range of keys with start ≤ key < end that begin with `prefix` and `match` a
+    pattern; each is optional.
 
     `client_prefix` is prepended to all bounds. Raises InvalidArgument.
     """
+    if match is not None and match is not UNSET:
+        whole = parse_range(client_prefix, prefix, start, end, limit)
+        return _narrowed(whole, client_prefix, prefix, match)
     first, last = optional_bytes("start", start), optional_bytes("end", end)
     common = client_prefix + (optional_bytes("prefix", prefix) or b"")
     after = prefix_end(common)
     if last is not None and (after is None or client_prefix + last < after):
         after = client_prefix + last
     return ScanRange(max(common, client_prefix + (first or b"")), after, checked_limit(limit))
+
+
+def _narrowed(whole: ScanRange, client_prefix: bytes, prefix: object, match: object) -> ScanRange:
+    """Returns the part of `whole` that can `match`, with a pattern unless all its keys match."""
+    text = as_bytes("match", match)
+    if not 0 < len(text) <= PATTERN_BYTES_MAX:
+        raise InvalidArgument(
+            f"the pattern has {len(text)} bytes; the limit is 1 to {PATTERN_BYTES_MAX}"
+        )
+    glob = parse_glob(text)
+    if not glob.allows_prefix(optional_bytes("prefix", prefix) or b""):
+        raise InvalidArgument(
+            f"no key with the prefix {prefix!r} can match {match!r}: a pattern describes the whole"
+            " key, so begin it with the prefix or with *"
+        )
+    # A name of a level may be shorter than the literal, or stand for longer keys.
+    is_name, is_prefix = (False, False) if whole.separator else (glob.is_name, glob.is_prefix)
+    first = client_prefix + glob.literal
+    after = first + b"\0" if is_name else prefix_end(first)
+    return replace(
+        whole,
+        start=max(whole.start, first),
+        end=min([each for each in (whole.end, after) if each is not None], default=None),
+        pattern=None if is_name or is_prefix else KeyPattern(text, len(client_prefix)),
+    )
 
 
 def parse_scan_arguments(
@@ -121,6 +184,7 @@ def parse_scan_arguments(
     limit: object,
     reverse: object,
     cursor: object,
+    match: object = None,
     *,
     keys_only: bool = False,
     separator: object = None,
@@ -136,32 +200,39 @@ def parse_scan_arguments(
             raise InvalidArgument("separator is empty; give one such as '/', or omit it")
         level_at = len(client_prefix) + len(optional_bytes("prefix", prefix) or b"")
         key_range = replace(key_range, separator=between, level_at=level_at)
+    if match is not None:
+        key_range = _narrowed(key_range, client_prefix, prefix, match)
     if cursor is None:
         return key_range, key_range.cursor()
     found = decoded_cursor(cursor)
     if not is_within(client_prefix, found.start, found.end):
         raise InvalidArgument(f"the cursor's scan covers keys outside the prefix {client_prefix!r}")
-    has_range = any(each is not None for each in (prefix, start, end, separator))
-    is_other_range = (found.start, found.end) != (key_range.start, key_range.end)
+    has_range = any(each is not None for each in (prefix, start, end, separator, match))
+    is_other_range = (found.start, found.end, found.pattern) != (
+        key_range.start,
+        key_range.end,
+        key_range.pattern,
+    )
     if found.is_one_level != bool(key_range.separator):
         raise InvalidArgument("pass the same prefix and separator as for the cursor's first page")
     if (has_range and is_other_range) or (reverse and not found.reverse):
         raise InvalidArgument(
             "the cursor belongs to a scan with another range or direction; pass the same prefix,"
-            " start, end and reverse as for the first page"
+            " start, end, match and reverse as for the first page"
         )
-    return replace(key_range, start=found.start, end=found.end, reverse=found.reverse), found
+    key_range.reverse, key_range.pattern = found.reverse, found.pattern
+    return replace(key_range, start=found.start, end=found.end), found
 
 
 def parse_deleted_range(
-    client_prefix: bytes, prefix: object, start: object, end: object
+    client_prefix: bytes, prefix: object, start: object, end: object, match: object = None
 ) -> ScanRange:
-    """Returns the range of `delete_range`, which needs at least one of its three arguments."""
-    if all(each is None or each is UNSET for each in (prefix, start, end)):
+    """Returns the range of `delete_range`, which needs at least one of its arguments."""
+    if all(each is None or each is UNSET for each in (prefix, start, end, match)):
         raise InvalidArgument(
             "delete_range needs prefix, start or end; to delete all keys, pass start=b''"
         )
-    return parse_range(client_prefix, prefix, start, end)
+    return parse_range(client_prefix, prefix, start, end, None, match)
 
 
 def decoded_cursor(cursor: object) -> Cursor:

@@ -29,6 +29,9 @@ _QUICK_START_S: Final = 0.5
 LEVEL_KEYS_MIN: Final = 64
 LEVEL_TOTAL_KEYS_MIN: Final = 256
 """The fewest keys that a scan of one level requests from each partition, and from all together."""
+EXAMINED_KEYS_MIN: Final = 128
+_EXAMINED_KEYS_MAX: Final = 8192
+"""A scan with a pattern and a limit examines ever more keys per page, between these numbers."""
 
 
 class PageSource(Protocol):
@@ -160,17 +163,25 @@ class PartitionScan:
         if rest.is_empty:
             self.has_more_pages = False
             return None
+        limit = query.limit
+        if rest.pattern is not None and not rest.separator:
+            limit = min(
+                8 * limit, _EXAMINED_KEYS_MAX
+            )  # the limit counts the keys that do not match
+        elif exceeds_share:  # the partition may have all keys, as with a hash tag
+            limit = min(rest.limit or 0, 8 * limit)
         self._query = Scan(
             rest.start,
             rest.end,
-            # A partition that needs more than its share may have all keys, as with a hash tag.
-            min(rest.limit or 0, 8 * query.limit) if exceeds_share else query.limit,
+            limit,
             query.bytes_max,
             query.keys_only,
             query.reverse,
             False,
             ViewAction.READ if query.view else ViewAction.NONE,
             query.view,
+            False,
+            query.pattern,
         )
         self._rest, self._next = rest, self._fetch()
         return self._next

@@ -11,7 +11,7 @@ from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.scan.range_ops import all_or_first_error, count_pages
 from kvstore.client.scan.ranges import ScanRange, parse_range, parse_scan_arguments
-from kvstore.client.scan.scan import AsyncScan, Convert, key_and_value, only_key
+from kvstore.client.scan.scan import AsyncScan, Convert, key_and_value, only_key, only_matching
 from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.usage import UsageChecks, missing_call
@@ -181,6 +181,7 @@ class AsyncSnapshot(Generic[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         limit: int | None = None,
         reverse: bool = False,
         cursor: str | None = None,
@@ -188,7 +189,9 @@ class AsyncSnapshot(Generic[V]):
     ) -> AsyncScan[tuple[bytes, V]]:
         """Iterates in byte order over keys and values. Arguments are as for `AsyncClient.scan`."""
         self._usage.range("scan", prefix, start, end)
-        request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
+        request = parse_scan_arguments(
+            self._prefix, prefix, start, end, limit, reverse, cursor, match
+        )
         return self._scan(request, key_and_value(self._prefix, self._value_of), timeout_s)
 
     def scan_keys(
@@ -197,6 +200,7 @@ class AsyncSnapshot(Generic[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         limit: int | None = None,
         reverse: bool = False,
         cursor: str | None = None,
@@ -213,6 +217,7 @@ class AsyncSnapshot(Generic[V]):
             limit,
             reverse,
             cursor,
+            match,
             keys_only=True,
             separator=separator,
         )
@@ -224,6 +229,7 @@ class AsyncSnapshot(Generic[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         limit: int | None = None,
         reverse: bool = False,
         cursor: str | None = None,
@@ -231,7 +237,9 @@ class AsyncSnapshot(Generic[V]):
     ) -> AsyncScan[tuple[bytes, Record]]:
         """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
         self._usage.range("scan_records", prefix, start, end)
-        request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
+        request = parse_scan_arguments(
+            self._prefix, prefix, start, end, limit, reverse, cursor, match
+        )
         return self._scan(request, lambda key, record: (key, record_of(key, record)), timeout_s)
 
     def _scan[T](
@@ -244,6 +252,7 @@ class AsyncSnapshot(Generic[V]):
         if since.view:
             raise InvalidArgument("the cursor is pinned to another scan's moment; use its `cursor`")
         pages = _SnapshotPageSource(self._views, self._core.checked_timeout_s(timeout_s))
+        convert = only_matching(key_range.pattern, self._prefix, convert)
 
         async def start(waits: Waits) -> Dispatcher:
             return (await waits.run(lambda: self._core.begin(timeout_s)))[0]
@@ -256,11 +265,12 @@ class AsyncSnapshot(Generic[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """Returns the number of keys with start ≤ key < end that begin with `prefix`."""
+        """Returns the number of keys in a range. Arguments are as for `AsyncClient.count`."""
         self._usage.range("count", prefix, start, end)
-        key_range = parse_range(self._prefix, prefix, start, end)
+        key_range = parse_range(self._prefix, prefix, start, end, None, match)
         pages = _SnapshotPageSource(self._views, self._core.checked_timeout_s(timeout_s))
         dispatcher, _ = await self._core.begin(timeout_s)
         return await count_pages(dispatcher, key_range, pages, lambda _counted: None)

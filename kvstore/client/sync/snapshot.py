@@ -67,6 +67,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         limit: int | None = None,
         reverse: bool = False,
         cursor: str | None = None,
@@ -79,6 +80,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
                 prefix=prefix,
                 start=start,
                 end=end,
+                match=match,
                 limit=limit,
                 reverse=reverse,
                 cursor=cursor,
@@ -94,6 +96,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         limit: int | None = None,
         reverse: bool = False,
         cursor: str | None = None,
@@ -107,6 +110,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
                 prefix=prefix,
                 start=start,
                 end=end,
+                match=match,
                 limit=limit,
                 reverse=reverse,
                 cursor=cursor,
@@ -123,6 +127,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         limit: int | None = None,
         reverse: bool = False,
         cursor: str | None = None,
@@ -135,6 +140,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
                 prefix=prefix,
                 start=start,
                 end=end,
+                match=match,
                 limit=limit,
                 reverse=reverse,
                 cursor=cursor,
@@ -150,10 +156,13 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         prefix: bytes | str | None = None,
         start: bytes | str | None = None,
         end: bytes | str | None = None,
+        match: bytes | str | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """Returns the number of keys with start ≤ key < end that begin with `prefix`."""
+        """Returns the number of keys in a range. Arguments are as for `Client.count`."""
         self._usage.range("count", prefix, start, end)
         return self._background.run(
-            self._source.count(prefix=prefix, start=start, end=end, timeout_s=timeout_s)
+            self._source.count(
+                prefix=prefix, start=start, end=end, match=match, timeout_s=timeout_s
+            )
         )

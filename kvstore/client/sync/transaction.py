@@ -118,7 +118,7 @@ class Transaction(ThreadedTransaction[V]):
         At least one of `prefix`, `start` and `end` is required. The commit reads the range as
         `scan` does, and each key that it finds counts as a write.
         """
-        self._usage.deleted_range(prefix, start, end, self._state)
+        self._usage.deleted_range(prefix, start, end, own=self._state)
         return self._source.delete_range(prefix=prefix, start=start, end=end)
 
     def wait_until_applied(self) -> None:

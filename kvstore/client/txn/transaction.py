@@ -244,7 +244,7 @@ class AsyncTransaction(TransactionWrites[V]):
         At least one of `prefix`, `start` and `end` is required. The commit reads the range as
         `scan` does, and each key that it finds counts as a write.
         """
-        self._usage.deleted_range(prefix, start, end, self._state)
+        self._usage.deleted_range(prefix, start, end, own=self._state)
         self._state.delete_range(parse_deleted_range(self._client._prefix, prefix, start, end))
 
     async def commit(self, *, in_order: bool = False) -> None:

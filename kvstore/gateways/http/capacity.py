@@ -134,6 +134,8 @@ class Capacity:
         """Downloads from files hold no memory. They must not take all connections instead."""
         self.reads = ReadQuota(limits.READS_MAX, "reads", timeout_s)
         self.scans = ReadQuota(limits.SCANS_MAX, "listings", timeout_s)
+        self.search_s = 2 * timeout_s
+        """How long a listing looks for keys that match. An outage ends it sooner, with an error."""
         self.watch_scans = ReadQuota(limits.SCANS_MAX - 1, "starts of watches", timeout_s)
         """Watches queue here before they take one of `scans`, so that listings can pass them."""
         self.loads = Quota(limits.LOADS_MAX, "loads of watches", timeout_s)

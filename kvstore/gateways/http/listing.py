@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import aclosing
 from typing import Any
 
@@ -18,11 +19,12 @@ from kvstore.gateways.http.responses import encode_json
 
 async def list_keys(exchange: Exchange, login: Login) -> Response:
     """Responds with one page of keys, and with the cursor of the next page if there is one."""
-    given = exchange.parameters("prefix", "limit", "cursor", "separator")
+    given = exchange.parameters("prefix", "match", "limit", "cursor", "separator")
     parameters = {name: text for name, text in given.items() if text}  # libraries send "" for none
     limit, cursor = _limit(parameters.get("limit")), parameters.get("cursor")
     arguments: dict[str, Any] = {
         "prefix": parameters.get("prefix"),
+        "match": parameters.get("match"),
         "cursor": None if cursor is None else cursor.decode("latin-1"),
         "limit": limit + 1,  # the extra key shows whether another page follows
     }
@@ -35,7 +37,10 @@ async def list_keys(exchange: Exchange, login: Login) -> Response:
     async def read() -> Response:
         partition = partition_of_prefix(parameters.get("prefix", b""), login)
         async with exchange.capacity.scans.turn(partition), aclosing(scan()) as entries:
-            return Response(await _page(entries, limit, login), media_type="application/json")
+            return Response(
+                await _page(entries, limit, login, exchange.capacity.search_s),
+                media_type="application/json",
+            )
 
     return await exchange.within_memory(read)
 
@@ -50,21 +55,35 @@ def encode_item(key: bytes, value: bytes, etag: str) -> bytes:
     return encode_json({"key": to_json(key), "value": to_json(value), "etag": etag})
 
 
-async def _page(scan: AsyncScan[bytes | tuple[bytes, Record]], limit: int, login: Login) -> bytes:
+async def _page(
+    scan: AsyncScan[bytes | tuple[bytes, Record]], limit: int, login: Login, search_s: float
+) -> bytes:
+    """Returns up to `limit` entries as JSON, or those that a search of `search_s` has found."""
     items: list[bytes] = []
     size, cursor = 0, None
-    async for entry in scan:
-        if isinstance(entry, bytes):
-            items.append(encode_json({"key": to_json(entry)}))
-        else:
-            key, record = entry
-            items.append(encode_item(key, record.value, login.etags.format(record.mod_revision)))
-        size += len(items[-1])
-        if len(items) == limit or size >= PAGE_BYTES_MAX:
-            position = scan.cursor
-            cursor = None if await anext(scan, None) is None else position
-            break
+    try:
+        async with asyncio.timeout(search_s) as search:
+            async for entry in scan:
+                if cursor is not None:
+                    break  # another page follows
+                items.append(_item_of(entry, login))
+                size += len(items[-1])
+                if len(items) == limit or size >= PAGE_BYTES_MAX:
+                    cursor = scan.cursor
+            else:
+                cursor = None
+    except TimeoutError:
+        if not search.expired():
+            raise
+        cursor = scan.cursor
     return b'{"items":[%b],"cursor":%b}\n' % (b",".join(items), encode_json(cursor))
+
+
+def _item_of(entry: bytes | tuple[bytes, Record], login: Login) -> bytes:
+    if isinstance(entry, bytes):
+        return encode_json({"key": to_json(entry)})
+    key, record = entry
+    return encode_item(key, record.value, login.etags.format(record.mod_revision))
 
 
 def _limit(text: bytes | None) -> int:

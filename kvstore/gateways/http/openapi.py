@@ -45,6 +45,7 @@ def openapi_document() -> Json:
     prefix = _parameter("prefix", "Only keys that begin with these bytes.")
     sizes = {"minimum": 1, "maximum": limits.PAGE_KEYS_MAX, "default": limits.PAGE_KEYS_DEFAULT}
     paging = [
+        _parameter("match", "Only keys that match this glob, such as run/*/state.", _NOT_EMPTY),
         _parameter("limit", "The most keys in a page.", {"type": "integer", **sizes}),
         _parameter("cursor", "The cursor of the previous page."),
         _parameter("separator", "List one level, like a directory, without values.", _NOT_EMPTY),

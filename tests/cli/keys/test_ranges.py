@@ -112,3 +112,43 @@ def test_a_glob_pattern_as_prefix_gets_a_hint(at_cluster: Command, filled: str) 
     for command in ("scan", "count", "delete-range"):
         finished = at_cluster(command, "--prefix", f"{filled}*")
         assert finished.err.endswith(f"did you mean --prefix {filled}?\n")
+
+
+def test_each_command_on_a_range_takes_a_pattern(at_cluster, filled, monkeypatch):
+    odd = ("--match", f"{filled}[13579]")
+    listed = at_cluster("scan", *odd, "--keys-only", "--reverse", "--limit", "2").out
+    assert listed == f"{filled}7\n{filled}5\n".encode()
+    assert at_cluster("count", *odd).out == b"4\n"
+    assert (
+        at_cluster("watch", *odd, "--snapshot", "--limit", "1").out
+        == f"put\t{filled}1\t1\n".encode()
+    )
+    assert "needs --yes" in error_line(at_cluster("delete-range", *odd))
+    monkeypatch.setattr(sys, "stdin", Terminal("y\n"))
+    deleted = at_cluster("delete-range", *odd)
+    assert (deleted.out, "all keys that match" in deleted.err) == (b"deleted 4 keys\n", True)
+    assert at_cluster("count", "--prefix", filled).out == b"5\n"
+
+
+@pytest.mark.parametrize("line", ["scan", "count", "watch", "delete-range --yes", "export -"])
+def test_an_empty_pattern_is_refused(at_cluster, line):
+    assert at_cluster(*line.split(), "--match", "").code == 2
+
+
+def test_a_star_inside_a_prefix_or_key_gets_a_hint(at_cluster, filled):
+    for words in (["count", "--prefix"], ["get"], ["watch", "--limit=0"]):
+        assert f"--match '{filled}*/x'" in at_cluster(*words, f"{filled}*/x").err
+
+
+@pytest.mark.parametrize("output", ["simple", "table", "json"])
+def test_only_a_terminal_gets_long_values_cut(at_cluster, filled, monkeypatch, output):
+    at_cluster("put", f"{filled}long", "x" + "é" * 1000)
+    line = ("scan", "--prefix", filled, "--output", output)
+    assert at_cluster(*line).out.decode().count("é") == 1000
+    monkeypatch.setattr(type(sys.stdout), "isatty", lambda _self: True)
+    monkeypatch.setenv("COLUMNS", "400")
+    shown, is_cut = at_cluster(*line), output != "json"
+    assert shown.out.decode().count("é") == (99 if is_cut else 1000)
+    assert ("é… (2,001 bytes)" in shown.out.decode(), "1 long value cut" in shown.err) == (
+        is_cut,
+    ) * 2

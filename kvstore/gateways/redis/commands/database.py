@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import random
-from contextlib import aclosing
+from math import inf
 from typing import Final
 
 from kvstore import KVStoreError, Outcome, OutcomeUnknown, Unavailable
 from kvstore.client import gateway_hooks
+from kvstore.client.gateway_hooks import KeySearch, search_keys
 from kvstore.gateways.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.gateways.redis.core.cursors import parse_cursor
 from kvstore.gateways.redis.core.glob import compile_glob, literal_prefix
@@ -28,6 +29,8 @@ KEYS_MAX: Final = 1_000_000
 _PAGE_KEYS_MIN: Final = 100
 """Each page of SCAN costs a write for its cursor, so pages are not smaller than this."""
 _PAGE_KEYS_MAX: Final = 10_000
+_SEARCH_S: Final = 0.05
+"""How long a SCAN looks for further matches, before it returns a shorter page."""
 _SAMPLE_KEYS: Final = 100
 _FLUSH_RETRY_S: Final = 0.2
 _READS: Final = CommandFlag.READONLY | CommandFlag.ALONE
@@ -49,21 +52,21 @@ async def _take_turn(txn: RedisTransaction) -> None:
 
 
 async def _scan_page(
-    txn: RedisTransaction, limit: int, prefix: bytes = b"", first: bytes = b""
+    txn: RedisTransaction, limit: int, glob: bytes = b"*", first: bytes = b"", search_s: float = inf
 ) -> tuple[list[bytes], bytes | None]:
-    """Returns about `limit` keys with `prefix`, starting at `first`, and the key after them."""
+    """Returns about `limit` names that match `glob`, starting at `first`, and the name after them.
+
+    The page ends early once the nodes have searched for `search_s`.
+    """
     await _take_turn(txn)
-    layout = txn.store.layout
+    layout, prefix = txn.store.layout, literal_prefix(glob)
     stored_prefix, end = txn.stored_key(prefix), layout.key_range(txn.database)[1]
     start = max(stored_prefix, layout.key(txn.database, first))
     if not start.startswith(stored_prefix):  # the cursor comes from a SCAN with another pattern
         return [], None
-    scan = txn.store.client.scan_keys(
-        prefix=stored_prefix, start=start, end=None if prefix else end, limit=limit + 1
-    )
-    async with aclosing(scan):
-        keys = [key async for key in scan]
-    following = keys.pop() if len(keys) > limit else None
+    pattern = layout.stored_pattern(txn.database, glob)
+    search = KeySearch(stored_prefix, start, None if prefix else end, pattern, limit, search_s)
+    keys, following = await search_keys(txn.store.client, search)
     present = set(keys)
     for key, write in txn.buffer.writes.items():
         if write.value is None:
@@ -71,16 +74,16 @@ async def _scan_page(
         elif start <= key < (following or end) and key.startswith(stored_prefix):
             present.add(key)
     names = [layout.name(txn.database, key) for key in sorted(present)]
+    names = list(filter(compile_glob(glob), names))
     return names, None if following is None else layout.name(txn.database, following)
 
 
 async def _matching_keys(txn: RedisTransaction, pattern: bytes) -> list[bytes]:
-    matches, prefix = compile_glob(pattern), literal_prefix(pattern)
     found: list[bytes] = []
     first: bytes | None = b""
     while first is not None:
-        names, first = await _scan_page(txn, _PAGE_KEYS_MAX, prefix, first)
-        found += filter(matches, names)
+        names, first = await _scan_page(txn, _PAGE_KEYS_MAX, pattern, first)
+        found += names
         if len(found) > KEYS_MAX:
             raise LimitExceeded(f"ERR more than {KEYS_MAX} keys match; use SCAN")
     return found
@@ -111,11 +114,10 @@ async def _scan(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
                 kind = value.upper()
             case _:
                 raise syntax_error()
-    matches, cursors = compile_glob(pattern), txn.store.cursors
+    cursors = txn.store.cursors
     first = await cursors.load(txn.database, cursor) or b""
     limit = min(max(count, _PAGE_KEYS_MIN), _PAGE_KEYS_MAX)
-    names, following = await _scan_page(txn, limit, literal_prefix(pattern), first)
-    names = [name for name in names if matches(name)]
+    names, following = await _scan_page(txn, limit, pattern, first, _SEARCH_S)
     if kind is not None:
         names = await _filter_by_type(txn, names, kind)
     return [b"0" if following is None else await cursors.save(txn.database, following), names]

@@ -23,6 +23,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
+from kvstore.codec.glob import PATTERN_BYTES_MAX, KeyPattern, parse_glob
+
 PREFIX_DEFAULT: Final = b"redis/"
 DATABASES: Final = 16
 MARKER: Final = b"\xffKV\x00"
@@ -85,6 +87,15 @@ class KeyLayout:
         """Returns the Redis key that is stored under the cluster key `key`."""
         name = key.removeprefix(self.key(database, b""))
         return _RESERVED + name[2:] if name.startswith(_ESCAPED) else name
+
+    def stored_pattern(self, database: int, glob: bytes) -> KeyPattern | None:
+        """Returns a pattern for the nodes that passes the cluster keys of all names that match
+        `glob`, or None if there is none, or if the range of its literal beginning is as good."""
+        # Escaping inserts a byte after the first one, which only a star can absorb.
+        may_match_escaped = glob.lstrip(b"*")[:1] in b"?[\\" + _RESERVED
+        if may_match_escaped or len(glob) > PATTERN_BYTES_MAX or parse_glob(glob).is_prefix:
+            return None
+        return KeyPattern(glob, len(self.key(database, b"")))
 
     def key_range(self, database: int) -> tuple[bytes, bytes]:
         """Returns the key range of the database, excluding the gateway's internal keys."""

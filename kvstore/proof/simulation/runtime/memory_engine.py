@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from threading import Lock
 from typing import Self
 
@@ -127,6 +127,10 @@ class MemoryEngine:
         if self._corrupt_keys:
             self._check_intact(keys)
         return list(map(self._values.get, keys))
+
+    def timed[T](self, work: Callable[[], T]) -> T:
+        """Implements `Engine.timed`, without counting any time."""
+        return work()
 
     def uncached(self, prefix: bytes, keys: Sequence[bytes]) -> list[bytes]:
         """Returns no keys: all are in memory."""

@@ -64,6 +64,10 @@ class ColdEngine:
             self.read_s += _EVICTED_READ_S
         return self._engine.get_many(keys)
 
+    def timed[T](self, work: Callable[[], T]) -> T:
+        """Implements `Engine.timed`, without counting any time."""
+        return work()
+
     def uncached(self, prefix: bytes, keys: Sequence[bytes]) -> list[bytes]:
         """Returns a random selection of the keys."""
         chance = self._random.random

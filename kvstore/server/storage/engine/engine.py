@@ -138,6 +138,9 @@ class Engine(Protocol):
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Returns the value of each of `keys`, or None if it is missing. Keys may repeat."""
 
+    def timed[T](self, work: Callable[[], T]) -> T:
+        """Returns the result of `work` on rows that were read, and adds its time to `read_s`."""
+
     def uncached(self, prefix: bytes, keys: Sequence[bytes]) -> list[bytes]:
         """Returns those of the keys `prefix` + key that `get_many` would read from a slow disk.
 

@@ -6,7 +6,7 @@ It shows what a replica would hold after applying more of its log, and leaves th
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from kvstore.cluster.errors import InvariantViolation
 from kvstore.server.storage.engine.engine import (
@@ -74,6 +74,10 @@ class OverlayEngine:
     def is_disk_slow(self) -> bool:
         """False: this engine does not time its reads."""
         return False
+
+    def timed[T](self, work: Callable[[], T]) -> T:
+        """Implements `Engine.timed`, without counting any time."""
+        return work()
 
     def uncached(self, prefix: bytes, keys: Sequence[bytes]) -> list[bytes]:
         """Returns no keys: nothing can be read ahead from a view."""

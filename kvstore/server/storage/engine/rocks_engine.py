@@ -360,6 +360,13 @@ class RocksEngine:
         iterator = self._database.iter(self._short_scan_options)
         return RocksShortScans(iterator, self._page_s_max, self._add_read_time).scan
 
+    def timed[T](self, work: Callable[[], T]) -> T:
+        """Implements `Engine.timed`."""
+        began_s = monotonic()
+        result = work()
+        self._add_read_time(monotonic() - began_s)
+        return result
+
     def _add_read_time(self, took_s: float) -> None:
         self.read_s += took_s
 

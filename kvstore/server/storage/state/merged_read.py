@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from kvstore.codec.merged_page import MERGED_BYTES_MAX, MERGED_KEYS_MAX
-from kvstore.codec.scan import Page, Scan, limit_per_partition
+from kvstore.codec.scan import Page, Scan, limit_per_partition, without_pattern
 from kvstore.codec.transaction import KEYS_END
 from kvstore.server.storage.engine.engine import PAGE_S_MAX, Engine, EnginePage
 from kvstore.server.storage.state.partition_state import PartitionState
-from kvstore.server.storage.state.partition_view import KEYS_PER_READ, ExpiredRunTooLong
+from kvstore.server.storage.state.partition_view import (
+    KEYS_PER_READ,
+    ExpiredRunTooLong,
+    read_matching,
+)
 
 _SKIPPING_S_MAX: Final = PAGE_S_MAX
 """The engine's time that all partitions together may spend on deleted and expired keys, and on
@@ -22,6 +27,11 @@ def read_merged(engine: Engine, states: Sequence[PartitionState], scan: Scan) ->
 
     Returns None if that would exceed `scan.bytes_max` or the limits of a merged scan.
     """
+    if scan.pattern is not None:
+        # Nobody knows how many keys give `limit` matches, so read the whole range.
+        whole = read_merged(engine, states, replace(without_pattern(scan), limit=0))
+        matching = None if whole is None else read_matching(engine, whole, scan)
+        return None if matching is None or matching.more else matching
     skipping = _SkippingScans(engine)
     if scan.count or not 0 < scan.limit <= MERGED_KEYS_MAX:
         return _MergedRead(engine, scan, skipping).page(states, 0)

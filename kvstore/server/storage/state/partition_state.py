@@ -9,7 +9,7 @@ from typing import Final
 from kvstore.cluster.ids import GroupId, Index
 from kvstore.codec.limits import KEYS_PER_READ_MAX
 from kvstore.codec.routing import partition_for
-from kvstore.codec.scan import Page, Scan
+from kvstore.codec.scan import Page, Scan, without_pattern
 from kvstore.codec.steps import (
     Holder,
     TxnStatus,
@@ -24,7 +24,7 @@ from kvstore.server.storage.engine.keys import Keyspace, keyspace_end, keyspace_
 from kvstore.server.storage.state.expiry import ExpiryIndex, unexpired_records
 from kvstore.server.storage.state.history import ChangeHistory
 from kvstore.server.storage.state.intents import Intents, TxnStatuses
-from kvstore.server.storage.state.partition_view import PartitionView, read_page
+from kvstore.server.storage.state.partition_view import PartitionView, read_matching, read_page
 from kvstore.server.storage.state.position import load_position
 from kvstore.server.storage.state.read_only import ReadOnlyPrefixes
 from kvstore.server.storage.state.sessions import SESSIONS_MAX, SessionTable
@@ -233,6 +233,8 @@ class PartitionState:
         The page's `more` says that the range was not read to its end. Raises ExpiredRunTooLong
         after `skipped_max` consecutive expired keys.
         """
+        if scan.pattern is not None:
+            return read_matching(self.engine, self.scan(without_pattern(scan), skipped_max), scan)
         prefix = self.data_prefix
         end = self._data_end if scan.end is None else prefix + scan.end
         return read_page(
@@ -253,6 +255,7 @@ class PartitionState:
         prefix = self.data_prefix
         last = self._data_end if end is None else max(prefix + start, prefix + end)
         return PartitionView(
+            self.engine,
             self.engine.view(prefix + start, last),
             prefix,
             applied_index=self.applied_index,

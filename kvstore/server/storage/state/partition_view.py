@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Container
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from kvstore.cluster.ids import Index, Term
-from kvstore.codec.scan import Page, Scan, pack_sizes
+from kvstore.codec.scan import Page, Scan, matching_page, pack_sizes, without_pattern
 from kvstore.server.storage.engine.engine import Engine, EngineView
 from kvstore.server.storage.state.expiry import unexpired_page
 
@@ -100,11 +101,19 @@ def read_page(
     return Page(keys, pack_sizes(records) if scan.sizes else records, more, revision)
 
 
+def read_matching(engine: Engine, page: Page, scan: Scan) -> Page:
+    """Returns the page of `scan`, given the `page` of `without_pattern(scan)`."""
+    if scan.pattern is None:
+        return page
+    return engine.timed(partial(matching_page, page, scan.pattern, counts=scan.count))
+
+
 class PartitionView:
     """A partition's unexpired records at one point in time. Raises the errors of `EngineView`."""
 
     def __init__(
         self,
+        engine: Engine,
         view: EngineView,
         prefix: bytes,
         *,
@@ -121,6 +130,7 @@ class PartitionView:
         transaction has locked (`locked`). `expiry_clock_ms` equals `clock_ms`, or is 0 if no
         key had expired when the snapshot was taken.
         """
+        self._engine = engine
         self._view = view
         self._expiry_clock_ms = expiry_clock_ms
         self._locked = locked
@@ -134,6 +144,8 @@ class PartitionView:
 
     def scan(self, scan: Scan, skipped_max: int | None = None) -> Page:
         """Returns a page of unexpired records for `scan`, with this snapshot's revision."""
+        if scan.pattern is not None:
+            return read_matching(self._engine, self.scan(without_pattern(scan), skipped_max), scan)
         prefix = self._prefix
         return read_page(
             self._view,
