@@ -123,6 +123,7 @@ def test_each_command_on_a_range_takes_a_pattern(at_cluster, filled, monkeypatch
         at_cluster("watch", *odd, "--snapshot", "--limit", "1").out
         == f"put\t{filled}1\t1\n".encode()
     )
+    assert at_cluster("export", "-", *odd).out.count(b"\n") == 4
     assert "needs --yes" in error_line(at_cluster("delete-range", *odd))
     monkeypatch.setattr(sys, "stdin", Terminal("y\n"))
     deleted = at_cluster("delete-range", *odd)
