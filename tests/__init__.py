@@ -63,7 +63,7 @@ docs/internals/testing.md explains the methods. This is the list of suites.
   README and docs.
 
 Tests are skipped if a program is missing. `tests/install_programs.sh` installs Prometheus, Chromium
-and others as root on Debian, and SeaweedFS (for S3) and Helm with `micromamba`.
+and others as root on Debian, and SeaweedFS (for S3), Helm and OpenTofu with `micromamba`.
 
 The tests run on Python 3.14. `make test PYTHON=/path/to/python` recreates `.venv` with that
 interpreter, and `make test-python315` runs the client's tests on Python 3.15.

@@ -33,6 +33,9 @@ _ERRORS: Final = {
 }
 _COMMON_ERRORS: Final = (400, 401, 403, 414, 421, 431)
 _WRITE_ERRORS: Final = (408, 409, 412, 413, 503, 504)
+_TERRAFORM: Final = (
+    "Terraform's HTTP backend also sends LOCK, UNLOCK, and PUT with its lock's ?ID=."
+)
 _EVENTS: Final = (
     "Server-sent events: `reset`, a `put` with an Item for each present key, `synced`, and then a"
     " `put` or `delete` for each change. At each `reset`, forget all keys. A `problem` with a"
@@ -96,11 +99,10 @@ def _on_key(noun: str, place: str, text: str) -> Json:
     put = _operation(f"put{noun}", "Write a key", [ttl, match, absent], stored, *_WRITE_ERRORS)
     get = _operation(f"get{noun}", "Read a key", [match, cached], found, 404, 412, 428, 503)
     return {
-        "description": "Terraform's HTTP backend also sends LOCK, UNLOCK and PUT with ?ID= here.",
         "parameters": [{**_parameter("key", text, _NOT_EMPTY, place), "required": True}],
         "get": get,
         "head": _head(get, f"head{noun}", "Read an ETag"),
-        "put": {**put, "requestBody": {"content": _VALUE}},
+        "put": {**put, "description": _TERRAFORM, "requestBody": {"content": _VALUE}},
         "delete": _operation(f"delete{noun}", "Delete a key", [match], deleted, 409, 412, 503, 504),
     }
 
