@@ -105,13 +105,13 @@ class KeyPattern:
         return parse_glob(self.glob).matches(key, self.offset) is not None
 
 
-def encode_pattern(pattern: KeyPattern | None) -> list[bytes]:
+def fields_of_pattern(pattern: KeyPattern | None) -> list[bytes]:
     """Returns the fields to add to a list of a request or cursor: one for a pattern, or none."""
     return [] if pattern is None else [_OFFSET.pack(pattern.offset) + pattern.glob]
 
 
-def decode_pattern(fields: list[bytes | None]) -> KeyPattern | None:
-    """Decodes the result of `encode_pattern`. Raises CodecError."""
+def pattern_in_fields(fields: list[bytes | None]) -> KeyPattern | None:
+    """Decodes the result of `fields_of_pattern`. Raises CodecError."""
     if not fields:
         return None
     data = fields[0] or b""

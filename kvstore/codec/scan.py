@@ -41,7 +41,7 @@ from kvstore.codec.byteslist import (
     encode_list,
     encode_optional_list,
 )
-from kvstore.codec.glob import KeyPattern, decode_pattern, encode_pattern, parse_glob
+from kvstore.codec.glob import KeyPattern, fields_of_pattern, parse_glob, pattern_in_fields
 from kvstore.codec.record import HEADER_BYTES, record_expiry_ms
 
 SCAN_FORMAT: Final = 1
@@ -180,7 +180,9 @@ def encode_scan(scan: Scan) -> bytes:
     else:
         header = _REQUEST.pack(SCAN_FORMAT, flags, scan.limit, scan.bytes_max)
     if scan.pattern is not None:
-        return header + encode_optional_list((scan.start, scan.end, *encode_pattern(scan.pattern)))
+        return header + encode_optional_list(
+            (scan.start, scan.end, *fields_of_pattern(scan.pattern))
+        )
     return header + encode_optional_list((scan.start, scan.end))
 
 
@@ -213,7 +215,7 @@ def decode_scan(data: bytes) -> Scan:
         _VIEW_ACTIONS[action],
         view,
         bool(flags & _SIZES),
-        decode_pattern(bounds[2:]) if flags & _PATTERN else None,
+        pattern_in_fields(bounds[2:]) if flags & _PATTERN else None,
     )
 
 

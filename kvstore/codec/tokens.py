@@ -38,7 +38,7 @@ from typing import Final
 import google_crc32c
 
 from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_optional_list
-from kvstore.codec.glob import KeyPattern, decode_pattern, encode_pattern
+from kvstore.codec.glob import KeyPattern, fields_of_pattern, pattern_in_fields
 
 CURSOR_FORMAT: Final = 1
 PINNED_CURSOR_FORMAT: Final = 2
@@ -100,7 +100,7 @@ def encode_cursor(cursor: Cursor) -> str:
         cursor.start,
         cursor.end,
         cursor.last,
-        *encode_pattern(cursor.pattern),
+        *fields_of_pattern(cursor.pattern),
     )
     number = PINNED_CURSOR_FORMAT if cursor.view else CURSOR_FORMAT
     header = _HEADER.pack(number, _REVERSE * cursor.reverse | _ONE_LEVEL * cursor.is_one_level)
@@ -141,7 +141,7 @@ def decode_cursor(text: str) -> Cursor:
             view,
             revisions,
             is_one_level,
-            decode_pattern(rest),
+            pattern_in_fields(rest),
         )
     except (error, ValueError) as problem:
         raise CodecError("it does not follow its format") from problem
@@ -154,7 +154,7 @@ def encode_watch_cursor(cursor: WatchCursor) -> str:
         cursor.start,
         cursor.end,
         cursor.covered,
-        *encode_pattern(cursor.pattern),
+        *fields_of_pattern(cursor.pattern),
     )
     header = _HEADER.pack(WATCH_CURSOR_FORMAT, 0)
     count = _U32.pack(len(cursor.revisions))
@@ -179,7 +179,7 @@ def decode_watch_cursor(text: str) -> WatchCursor:
         if not cluster_id or start is None or not revisions:
             raise ValueError("a field is missing")
         return WatchCursor(
-            cluster_id.decode(), start, end, covered, revisions, decode_pattern(rest)
+            cluster_id.decode(), start, end, covered, revisions, pattern_in_fields(rest)
         )
     except (error, ValueError) as problem:
         raise CodecError("it does not follow its format") from problem

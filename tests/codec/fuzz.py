@@ -105,6 +105,7 @@ SAMPLES = [
     read_only.encode_read_only_refusal([0, 2], "moved"),
     scan.encode_scan(scan.Scan(b"a", None, 1, 2)),
     scan.encode_scan(scan.Scan(b"a", b"b", 1, 2, view_action=scan.ViewAction.OPEN, view=1)),
+    scan.encode_scan(scan.Scan(b"a", b"b", 1, 2, pattern=scan.KeyPattern(b"a*[b]", 0))),
     scan.encode_page(scan.Page([b"a"], [RECORD], True, 5)),
     steps.encode_txn_status(steps.TxnStatus(steps.TxnStatusKind.COMMITTED, 1, 2, [3], [b"k"])),
     steps.encode_holder(steps.Holder(ID, 1, 2)),
