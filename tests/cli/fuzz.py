@@ -12,8 +12,10 @@ import lzma
 import re
 import tempfile
 import time
+from compression import zstd
 from contextlib import redirect_stderr
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -22,6 +24,7 @@ from kvstore.datatools.files.row_layout import DumpFormat, FileFormat, FileLayou
 from kvstore.datatools.files.row_reader import read_rows
 from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
+from tests.cli.files.rows import layout_options
 from tests.support.fuzzing import damaged, main
 
 SEEDS = (
@@ -29,6 +32,9 @@ SEEDS = (
     b'[\n {"id": 1, "v": {"a": 1.00000000000000000001, "b": [1e400, NaN]}},\n {"id": "\\u00fc"}]',
     b'key,value,ttl_ms\na,"x\n""y""",\nb,=1+1,5000\nc,"{""base64"": ""/w==""}",\n',
     b'id\tv\n1\t"Come in\n2\tand stay"\n3\t\'=1\n',
+    b" id | v \n----+---\n a  | x+\n    | 1\n(1 row)\n",
+    b"| id | v |\n|:--|--:|\n| a | x \\| y |\n",
+    b'id\tv\n1\ta\\nb\\\n"c"\r\n2\t\\N\n\\.\n',
     "sep=;\r\nid;v\r\n1;Zürich\r\n".encode("utf-8-sig"),
     "id\tv\n1\t漢\n".encode("utf-16"),
     b'{"header":{"revision":3},"kvs":[{"key":"YQ==","value":"/w==","lease":7}],"count":1}\n',
@@ -49,6 +55,7 @@ OPTIONS: dict[str, tuple[object, ...]] = {
     "header": (False,),
     "quotes": (False, True),
     "spreadsheet": (True,),
+    "escapes": (False, True),
 }
 MESSAGE_CHARACTERS_MAX = 10_000
 CASE_S_MAX = 2.0
@@ -63,8 +70,8 @@ def case(random: Random) -> str:
     """Runs one random import, and returns its outcome."""
     data = damaged(random, random.choice(SEEDS), WORDS)
     if random.random() < 0.1:
-        packed = gzip.compress(data) if random.random() < 0.5 else lzma.compress(data, preset=0)
-        data = damaged(random, packed)
+        pack = random.choice((gzip.compress, zstd.compress, partial(lzma.compress, preset=0)))
+        data = damaged(random, pack(data))
     options = {name: random.choice(of) for name, of in OPTIONS.items() if random.random() < 0.12}
     if random.random() < 0.4:
         options.setdefault("key", "id")
@@ -93,7 +100,8 @@ def check_export(random: Random, path: Path, rows: list[tuple[bytes, bytes, int]
     with row_writer(path, layout) as writer:
         for row in rows:
             writer.write(*row)
-    assert rows_in(path, layout) == rows
+    if rows:  # an empty file needs --allow-empty
+        assert rows_in(path, replace(layout, **layout_options(writer.import_options))) == rows
     try:  # treat values as JSON objects, which they may not be
         with row_writer(path, replace(layout, key="k")) as writer:
             for row in rows:

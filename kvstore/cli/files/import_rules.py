@@ -26,15 +26,23 @@ Without options, the command infers the format from the name and content of FILE
 UTF-32, and detects a comma, a semicolon, a tab or | as the delimiter. It skips blank lines,
 repeated headers, the rule under a header, a count such as (2 rows), and PowerShell's #TYPE line.
 With --no-header, the columns are key and value unless you give --key. The import asks for
---delimiter if several characters fit, and for --quotes or --no-quotes if quotes would join lines of
-TSV that look like rows. It asks for --spreadsheet or --no-spreadsheet at a cell such as '=1+1.
+--delimiter if several characters fit, and for --spreadsheet or --no-spreadsheet at a cell such as
+'=1+1. Between tabs or bars, it asks for --quotes or --no-quotes if double quotes enclose a cell
+that needs none, or join lines that look like rows.
 
-Give --escapes for the text formats of PostgreSQL's COPY, of mysql --batch and of jq's @tsv. Double
-quotes are then ordinary characters, and a cell \\N is null. Otherwise backslashes are data, but the
-import asks for --escapes or --no-escapes if TSV has both such a cell and an escape such as \\t.
+Give --escapes for the text formats of PostgreSQL's COPY, MySQL, ClickHouse, Hive and jq's @tsv. A
+cell \\N is then null, and double quotes are ordinary characters unless you also give --quotes.
+Without --escapes or --no-escapes, the import asks at the first cell that may have escapes, such as
+a\\tb. With --no-quotes, a cell \\N alone is text.
+
+Export a database's table as JSON, with psql --csv or with mysql --batch. Only JSON and \\N tell
+NULL from text. The import also reads Markdown and psql's aligned tables, and stops at a cell that
+psql has visibly changed. Such tables hide the spaces at the end of a value, and show a tab as
+spaces.
 
 A file may have any size. One row of JSON may have 100 Mi characters and 2,000,000 items, and one
-row of CSV or TSV 34 Mi characters and 65,536 cells. Decompressing xz may take 256 MiB of memory.
+row of CSV or TSV 34 Mi characters and 65,536 cells. Decompressing xz or zstd may take 256 MiB of
+memory.
 
 If the import cannot tell whether a put was applied, it retries the put, and fails once a retry
 stores nothing. The repetition is harmless unless somebody else writes the same keys meanwhile. The
@@ -53,9 +61,10 @@ its values are, and otherwise text. The import names guessed types, folders with
 hidden files that it skips. It refuses a table with unfinished rows in _temporary/.
 
 Dumps of etcd and Consul need --format, which decodes their base64. The import refuses a dump
-without that option, and a file whose fields do not match it. Revisions and Consul's flags are not
-imported. A dump lacks the TTLs of etcd's leases, so leased keys need --no-ttls, and then do not
-expire. Keys of several Consul namespaces need --key '{namespace}/{key}'.
+without that option, a file whose fields do not match it, and a dump that etcdctl's --limit has cut
+short. Revisions and Consul's flags are not imported. A dump lacks the TTLs of etcd's leases, so
+leased keys need --no-ttls, and then do not expire. Keys of several Consul namespaces need --key
+'{namespace}/{key}'.
 
 An import from Redis needs the extra redis. It copies all databases and types with their TTLs,
 including HyperLogLogs, geo sets, and the last id, groups, consumers and pending entries of a

@@ -103,8 +103,8 @@ def add_verify(parser: Parser) -> None:
         "history",
         metavar="HISTORY",
         type=Path,
-        help="A file of JSON lines, optionally compressed with gzip or xz; - for standard input;"
-        " or the folder of a chaos run.",
+        help="A file of JSON lines, optionally compressed with gzip, xz or zstd; - for standard"
+        " input; or the folder of a chaos run.",
     )
     text = "How long to judge; what is left then is undecided."
     parser.option("--timeout TIME", text, duration(7 * 86400.0), default=JUDGE_S_MAX)

@@ -24,6 +24,11 @@ def escape_formula(cell: str) -> str:
     return f"'{cell}" if _AFTER_APOSTROPHES.match(cell) else cell
 
 
+def may_be_escaped_formula(cell: str) -> bool:
+    """Returns whether `cell` looks like a result of `escape_formula`, and not like '-1'."""
+    return unescape_formula(cell) != cell and not (cell.endswith("'") and cell.count("'") == 2)
+
+
 def unescape_formula(cell: str) -> str:
     """Removes the apostrophe that `escape_formula` puts before a spreadsheet formula."""
     return cell[1:] if cell.startswith("'") and _AFTER_APOSTROPHES.match(cell) else cell

@@ -7,6 +7,7 @@ import lzma
 import os
 import tempfile
 from collections.abc import Callable
+from compression import zstd
 from pathlib import Path
 
 import pytest
@@ -26,7 +27,7 @@ def whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> bytes:
     return (tmp_path / "a.backup").read_bytes()
 
 
-@pytest.mark.parametrize("pack", [gzip.compress, lzma.compress])
+@pytest.mark.parametrize("pack", [gzip.compress, lzma.compress, zstd.compress])
 def test_a_compressed_backup_is_read(
     command: Command, tmp_path: Path, whole: bytes, pack: Callable[[bytes], bytes]
 ) -> None:

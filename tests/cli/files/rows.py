@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from kvstore.cli.files.transfer import _CHOICES
 from kvstore.datatools.bulk.rows import Row
 from kvstore.datatools.files.input_file import InputFile
 from kvstore.datatools.files.row_layout import FileLayout
@@ -39,3 +40,11 @@ def round_trip(path: Path, rows: dict[bytes, bytes], layout: FileLayout) -> dict
     found = rows_of(path, layout)
     assert [row.ttl_ms for row in found] == ttls_ms
     return {row.key: row.value for row in found}
+
+
+def layout_options(words: list[str]) -> dict[str, Any]:
+    """Returns the fields of a layout that the switches of `kvstore import` in `words` set."""
+    choices = {flag: {name: value} for flag, name, value, _help in _CHOICES}
+    return {
+        name: value for flag in " ".join(words).split() for name, value in choices[flag].items()
+    }

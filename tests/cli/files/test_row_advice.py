@@ -39,7 +39,7 @@ def imported(command, path, *options):
         ('{"_id": {"$oid": "a"}, "n": 1}', "--key 'u/{_id}' --value n", [[("u/a", "1")]]),
         ('{"key": "a", "value": 1, "x": 2}', "", [A]),
         ('{"key": "a", "value": 1, "ttl_ms": "soon"}', "", [A]),
-        (",key,value\n0,a,1\n", "", [A, None]),
+        (",key,value\n0,a,1\n", "", [A]),
         ("a,1,x\n", "--no-header", [A]),
         ("a,x\ty\n", "--no-header", [[("a,x", "y")], [("a", "x\ty")]]),
         ("a;1,5\n", "--no-header", [[("a;1", "5")], [("a", "1,5")]]),
@@ -67,8 +67,7 @@ def test_each_advised_option_gives_what_the_message_says(command, tmp_path, text
     refused = command("import", str(path), "--dry-run", *shlex.split(given))
     assert refused.code == 2
     for options, rows in zip(advised_options(refused.err), results, strict=True):
-        if rows is not None:  # that advice is for another kind of file
-            assert imported(command, path, *shlex.split(given), *options) == rows
+        assert imported(command, path, *shlex.split(given), *options) == rows
 
 
 @pytest.mark.parametrize(

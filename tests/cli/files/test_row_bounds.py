@@ -21,6 +21,7 @@ from tests.cli.files.rows import read, refusal, round_trip
 from tests.support.fuzzing import run
 
 
+@pytest.mark.filterwarnings("ignore:.*escape sequence")  # from the encoding unicode_escape
 def test_fuzzed_files_are_read_or_refused() -> None:
     outcomes = run(fuzz.case, range(300))
     assert 10 < outcomes["read"] < 290
@@ -84,6 +85,11 @@ def test_xz_may_have_several_streams_but_not_a_huge_dictionary(tmp_path: Path) -
     greedy[16] = 40  # the size of the dictionary, in the header of the first block: 4 GiB
     greedy[20:24] = zlib.crc32(greedy[12:20]).to_bytes(4, "little")
     assert "Memory usage limit" in refusal(tmp_path / "a.xz", bytes(greedy))
+
+
+def test_zstd_may_not_have_a_huge_window(tmp_path: Path) -> None:
+    frame = bytes.fromhex("28b52ffd 00 a8 010000")  # an empty block, with a window of 2 GiB
+    assert "too much memory" in refusal(tmp_path / "a.csv.zst", frame)
 
 
 def test_messages_do_not_grow_with_the_file(tmp_path: Path) -> None:

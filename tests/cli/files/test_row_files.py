@@ -8,19 +8,22 @@ import os
 import stat
 import threading
 from collections.abc import Callable
+from compression import zstd
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from kvstore.datatools.bulk.rows import Row
 from kvstore.datatools.files.input_file import InputFile
+from kvstore.datatools.files.row_layout import FileFormat, FileLayout
 from kvstore.datatools.files.row_reader import read_rows
 from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 
 TEXT = '{"key": "a", "value": "ä"}\n{"key": "b", "value": "2", "ttl_ms": 5000}\n'
 Pairs = list[tuple[bytes, bytes]]
-SUFFIXES = (".jsonl", ".jsonl.gz", ".jsonl.xz", ".json", ".csv", ".tsv.xz")
+SUFFIXES = (".jsonl", ".jsonl.gz", ".jsonl.xz", ".json", ".csv", ".tsv.xz", ".csv.zst")
 ROWS = [Row(b"a", "ä".encode(), 0, 1), Row(b"b", b"2", 5000, 2)]
 
 
@@ -58,7 +61,7 @@ def test_concatenated_files_may_each_have_a_byte_order_mark(tmp_path: Path) -> N
 @pytest.mark.parametrize("name", ["ROWS.JSONL", "rows.json", "rows.jsonl.GZ", "rows.ndjson"])
 def test_the_format_is_detected_from_the_content_not_the_name(tmp_path: Path, name: str) -> None:
     path = tmp_path / name
-    for data in (TEXT.encode(), gzip.compress(TEXT.encode())):
+    for data in (TEXT.encode(), gzip.compress(TEXT.encode()), zstd.compress(TEXT.encode())):
         path.write_bytes(data)
         assert read(path) == ROWS
 
@@ -105,8 +108,11 @@ def test_an_invalid_file_is_reported_with_line_and_cause(
     assert str(caught.value).startswith(f"{path}, {what}")
 
 
-def test_standard_input_is_read(standard_input: Callable[[bytes], None]) -> None:
-    standard_input(gzip.compress(TEXT.encode()))
+@pytest.mark.parametrize("pack", [gzip.compress, zstd.compress])
+def test_standard_input_is_read(
+    standard_input: Callable[[bytes], None], pack: Callable[[bytes], bytes]
+) -> None:
+    standard_input(pack(TEXT.encode()))
     with InputFile(Path("-")) as file:
         assert file.name == "standard input"
         assert list(read_rows(file)) == ROWS
@@ -220,6 +226,37 @@ def test_a_corrupt_archive_is_reported(tmp_path: Path, suffix: str, pack: object
         path.write_bytes(data)
         with pytest.raises(ConfigurationError, match="the compressed data is damaged"):
             pairs(path)
+
+
+def test_each_cut_or_changed_byte_of_a_zstd_export_is_noticed(tmp_path: Path) -> None:
+    rows = [(b"%d" % number, b"value") for number in range(20)]
+    whole = written(path := tmp_path / "a.jsonl.ZST", rows).read_bytes()
+    assert zstd.decompress(whole).count(b"\n") == len(rows)
+    for at in range(4, len(whole)):
+        for data in (whole[:at], whole + whole[:at]):
+            path.write_bytes(data)
+            with pytest.raises(ConfigurationError, match="the compressed data is damaged"):
+                pairs(path)
+        path.write_bytes(whole[:at] + bytes([whole[at] ^ 1]) + whole[at + 1 :])
+        with suppress(ConfigurationError):
+            assert pairs(path) == rows
+
+
+def test_zstd_may_have_several_frames_and_skippable_ones(tmp_path: Path) -> None:
+    skippable = bytes.fromhex("502a4d18 04000000 00000000")
+    frames = (skippable + zstd.compress(line.encode()) for line in TEXT.splitlines(keepends=True))
+    (path := tmp_path / "rows").write_bytes(b"".join(frames))
+    assert read(path) == ROWS
+
+
+@pytest.mark.parametrize("suffix", [".bz2", ".lz4", ".ZIP", ".zstd", ".br", ".tgz"])
+def test_an_export_refuses_the_name_of_another_compression(tmp_path: Path, suffix: str) -> None:
+    with (
+        pytest.raises(ConfigurationError, match=r"end the name in \.gz, \.xz or \.zst"),
+        row_writer(tmp_path / f"a.csv{suffix}", FileLayout(format=FileFormat.CSV)),
+    ):
+        pass
+    assert not os.listdir(tmp_path)
 
 
 def test_an_export_file_name_with_an_unknown_suffix_is_refused(tmp_path: Path) -> None:

@@ -1,13 +1,17 @@
 """An import reads the files of other programs as they were meant, and ignores unused data."""
 
+import json
+
 import pytest
 
 from kvstore.datatools.files.row_layout import FileFormat, FileLayout
 from kvstore.datatools.files.row_writer import row_writer
+from tests.cli.files.programs import aligned, markdown
 from tests.cli.files.rows import read, refusal, rows_of
 
 ROWS = {"a": "1", "b": "2"}
 FIELDS = {"key": "id", "value": "n"}
+NUMBERED = {"header": False, "key": "1", "value": "2"}
 
 
 @pytest.mark.parametrize(
@@ -18,6 +22,18 @@ FIELDS = {"key": "id", "value": "n"}
         pytest.param("id,n\r\n--,-\r\na,1\r\nb,2\r\n\r\n(2 rows affected)\r\n", {}, id="sqlcmd"),
         pytest.param("| id | n |\n|:---|--:|\n| a | 1 |\n| b | 2 |\n", {}, id="Markdown"),
         pytest.param("| id | n |\n|:-:| - |\n| a | 1 |\n| b | 2 |\n", {}, id="a short rule"),
+        pytest.param(" id | n  \n----+--- \n a  | 1 \n b  | 2 \n", {}, id="psql, from a terminal"),
+        pytest.param("id|n\r\na|1\r\nb|2\n(2 rows)\n", {}, id="psql -A, edited"),
+        pytest.param("id,n\n-------\na,1\nb,2\n", {}, id="a typed rule"),
+        pytest.param("id | n\n--- | ---\na | 1\nb | 2\n", {}, id="Markdown without a border"),
+        pytest.param(
+            " id |  n  \n----+-----\n a  |   1\n(1 row)\n\n id | n \n----+---\n b  | 2\n(1 row)\n",
+            {},
+            id="psql, joined, with numbers",
+        ),
+        pytest.param("|id|n|\n|-|-|\n|a|1|\n\n|id|n|\n|-|-|\n|b|2|\n", {}, id="Markdown, joined"),
+        pytest.param("a\t1\nb\t2\n\\.\n", NUMBERED | {"escapes": True}, id="a block of COPY"),
+        pytest.param("a|1|\nb|2|\n", NUMBERED, id="a bar after each row"),
         pytest.param("id|n\na|1\n(1 row)\nid|n\nb|2\n(1 row)\n", {}, id="joined, with counts"),
         pytest.param(
             '#TYPE System.Object\r\n"id","n"\r\n"a","1"\r\n"b","2"\r\n', {}, id="PowerShell"
@@ -26,7 +42,7 @@ FIELDS = {"key": "id", "value": "n"}
         pytest.param('[{"id": "a", "n": 1}]\n[{"id": "b", "n": 2}]', {}, id="joined arrays"),
         pytest.param(
             '\ufeffa,1\r\n\ufeff"b",2\r\n\ufeff',
-            {"header": False, "key": "1", "value": "2"},
+            NUMBERED,
             id="joined, without a header",
         ),
         pytest.param('id,x\na,"{""n"": 1}"\nb,"{""n"": 2}"\n', {"value": "x.n"}, id="nested"),
@@ -50,12 +66,35 @@ def test_quotes_are_data_in_a_table_of_psql_or_markdown(tmp_path, table, cell):
     assert read(tmp_path / "rows", table % cell, **FIELDS) == {"a": cell}
 
 
+def test_single_dashes_under_single_letters_are_data(tmp_path):
+    found = read(tmp_path / "a.csv", "a,b\n-,-\nx,y\n", key="a", value="b")
+    assert found == {"-": "-", "x": "y"}
+
+
+@pytest.mark.parametrize("cell", ["ends with |", "cat x | wc", "| 漢字 |", "(2 rows)", "-----"])
+def test_a_cell_of_psql_or_markdown_keeps_its_bars_and_gains_no_field(tmp_path, cell):
+    table = [("key", "value", "x"), (cell, cell, cell)]
+    for text in (aligned(table), markdown(table)):
+        assert json.loads(read(tmp_path / "rows", text, key="key")[cell]) == dict.fromkeys(
+            table[0], cell
+        )
+    assert read(tmp_path / "a.md", markdown([row[:2] for row in table])) == {cell: cell}
+
+
+@pytest.mark.parametrize(
+    "values", [["a\tb"], [" a"], ["a "], [" 1234", "abc"], ["abc", " 1234"], ["a\nb"], ["a\rb"]]
+)
+def test_a_table_of_psql_is_refused_where_it_shows_that_it_has_changed_a_value(tmp_path, values):
+    table = [("key", "value"), *((f"k{at}", value) for at, value in enumerate(values))]
+    assert "psql --csv" in refusal(tmp_path / "rows", aligned(table))
+
+
 COPIED = ['a\t"x"\\ty\\nC:\\\\new\t1\n', "b\t\\N\t2\n"]
 """Rows as PostgreSQL's COPY writes them."""
 
 
 @pytest.mark.parametrize("lines", [COPIED, COPIED[::-1]])
-def test_a_null_and_an_escape_make_an_import_ask_whether_to_decode_them(tmp_path, lines):
+def test_an_escape_makes_an_import_ask_whether_to_decode_them(tmp_path, lines):
     path, text = tmp_path / "rows", "id\tn\tx\n" + "".join(lines)
     assert "give --escapes" in refusal(path, text, **FIELDS, quotes=False)
     assert read(path, text, **FIELDS, escapes=True) == {"a": '"x"\ty\nC:\\new', "b": "null"}
@@ -63,14 +102,53 @@ def test_a_null_and_an_escape_make_an_import_ask_whether_to_decode_them(tmp_path
     assert kept == dict(line.split("\t")[:2] for line in lines)
 
 
+@pytest.mark.parametrize("last", ["x", "ttl_ms"])
+@pytest.mark.parametrize("delimiter", "\t|,;")
+@pytest.mark.parametrize(("row", "pair"), [(r"b n\n", ("b", "n\n")), (r"b\\ 2", ("b\\", "2"))])
+def test_one_escape_in_a_late_row_is_enough(tmp_path, row, pair, delimiter, last):
+    text = f"id n {last}\n{'a 1 5\n' * 500}{row} 5\n".replace(" ", delimiter)
+    assert refusal(tmp_path / "rows", text, **FIELDS).startswith("line 502: the cell")
+    assert read(tmp_path / "rows", text, **FIELDS, escapes=True) == dict([("a", "1"), pair])
+
+
+def test_the_header_may_have_escapes_too(tmp_path):
+    path, text = tmp_path / "rows", "id\tfirst\\nname\na\t1\n"
+    assert "give --escapes" in refusal(path, text, key="id")
+    assert read(path, text, key="id", escapes=True) == {"a": r'{"id": "a", "first\nname": "1"}'}
+
+
 @pytest.mark.parametrize(
-    ("cell", "unused"), [(r"\N", r"\N"), (r"C:\temp", ""), (r"AC\DC", r"\N"), (r"\N", r"a\tb")]
+    ("rows", "options"),
+    [
+        ([("AC\\DC", ""), (r"\d+\.\d+", "")], {}),
+        ([(r"C:\Users", ""), (r"C:\temp", "")], {}),
+        ([("1", r"\N"), ("2", r"a\tb")], {}),
+        ([(r"\N", "")], {"quotes": False}),
+    ],
+    ids=["no escapes", "after a proof", "unused", "IMDb"],
 )
-def test_backslashes_are_data_without_both_signs_of_escapes(tmp_path, cell, unused):
-    assert read(tmp_path / "rows", f"id\tn\tx\na\t{cell}\t{unused}\n", **FIELDS) == {"a": cell}
+def test_backslashes_that_are_no_escapes_need_no_option(tmp_path, rows, options):
+    text = "id\tn\tx\n" + "".join(f"{at}\t{n}\t{x}\n" for at, (n, x) in enumerate(rows))
+    found = read(tmp_path / "rows", text, **FIELDS, **options)
+    assert list(found.values()) == [n for n, _ in rows]
 
 
-def test_an_export_with_both_signs_of_escapes_says_that_they_are_data(tmp_path):
+def test_json_in_a_quoted_cell_keeps_its_backslashes(tmp_path):
+    assert read(tmp_path / "a.csv", 'key,value\na,"[""\\n\\\\""]"\n') == {"a": r'["\n\\"]'}
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.tsv"])
+@pytest.mark.parametrize("value", [None, "text"])
+@pytest.mark.parametrize("text", ["a\0b", '{"base64":"aGk="}', '{"base64": "aGk=", "n": 1}'])
+def test_text_that_an_export_writes_as_base64_comes_back_as_text(tmp_path, name, value, text):
+    layout = FileLayout(key="id", value=value)
+    stored = (text if value else json.dumps({"id": "1", "text": text})).encode()
+    with row_writer(tmp_path / name, layout) as writer:
+        writer.write(b"1", stored)
+    assert rows_of(tmp_path / name, layout)[0].value == stored
+
+
+def test_an_export_with_backslashes_says_that_they_are_data(tmp_path):
     with row_writer(tmp_path / "a.tsv", FileLayout(header=False)) as writer:
         writer.write(rb"\N", rb"C:\temp", 0)
     assert writer.import_options == ["--no-escapes"]
@@ -78,7 +156,7 @@ def test_an_export_with_both_signs_of_escapes_says_that_they_are_data(tmp_path):
 
 def test_a_count_of_rows_is_no_key_unless_it_is_wrong(tmp_path):
     assert list(read(tmp_path / "a.csv", "id\na\n(1 row)\n", key="id")) == ["a"]
-    assert "line 3: 1 cell" in refusal(tmp_path / "a.csv", "key,value\na,1\n(2 rows)\n")
+    assert "line 3: the lines before" in refusal(tmp_path / "a.csv", "key,value\na,1\n(2 rows)\n")
 
 
 def test_lists_are_a_row_only_among_other_rows_or_on_request(tmp_path):

@@ -84,18 +84,38 @@ def test_the_advice_for_a_consul_file_without_flags_leads_to_decoded_values(tmp_
     assert found == [(b"greeting", b"hello")]
 
 
+def page(at: int, count: int, *, more: bool) -> dict[str, object]:
+    return ETCD | {"kvs": [KVS[at]], "count": count, "more": more}
+
+
 @pytest.mark.parametrize(
-    ("name", "dump", "warning"),
+    "responses",
     [
-        ("etcd", ETCD | {"more": True}, "etcd has more keys"),
-        ("consul", [each | {"flags": 42} for each in CONSUL], "some keys have flags"),
+        [page(0, 2, more=True)],
+        [page(0, 1, more=False), page(1, 2, more=True)],
+        [page(0, 5, more=True), page(1, 1, more=False)],
+        [{"header": {}, "count": 2}],
     ],
+    ids=["limit", "second range", "first range", "only a count"],
 )
-def test_what_an_import_omits_is_reported_once(
-    command: Command, tmp_path: Path, name: str, dump: object, warning: str
+def test_an_incomplete_dump_of_etcd_is_refused_before_any_write(
+    kvstore: Command, tmp_path: Path, responses: list[object]
 ) -> None:
-    (tmp_path / "dump").write_text(json.dumps(dump))
-    finished = command("import", str(tmp_path / "dump"), "--format", name, "--dry-run")
+    (path := tmp_path / "dump").write_text("\n".join(map(json.dumps, responses)))
+    refused = kvstore("import", str(path), "--format", "etcd")
+    assert (refused.code, "without --limit" in refused.err) == (2, True)
+    assert kvstore("get", "db/host").code == 1
+
+
+def test_pages_that_add_up_to_a_range_are_a_whole_dump(tmp_path: Path) -> None:
+    text = json.dumps(page(0, 2, more=True)) + json.dumps(page(1, 1, more=False))
+    assert len(pairs(tmp_path / "dump", text, FileLayout(dump=DumpFormat.ETCD))) == 2
+
+
+def test_what_an_import_omits_is_reported_once(command: Command, tmp_path: Path) -> None:
+    (tmp_path / "dump").write_text(json.dumps([each | {"flags": 42} for each in CONSUL]))
+    finished = command("import", str(tmp_path / "dump"), "--format", "consul", "--dry-run")
+    warning = "some keys have flags"
     assert (finished.code, finished.out.count(b"\n"), finished.err.count(warning)) == (0, 2, 1)
 
 
@@ -265,6 +285,13 @@ def test_an_export_for_spreadsheets_has_no_formulas_and_loses_nothing(
     values = [value for _key, value, _ttl in cells_of(path)[1:]]
     assert values[: len(FORMULAS) + 4] == [f"'{cell}" for cell in FORMULAS] + OTHERS[:4]
     assert "give --spreadsheet" in refusal(path, path.read_bytes())
+
+
+@pytest.mark.parametrize("cell", ["'-1'", "'+41 44 000'", "'@ada'"])
+def test_text_in_single_quotes_is_no_escaped_formula(tmp_path: Path, cell: str) -> None:
+    assert read(tmp_path / "a.csv", f"key,value\na,{cell}\n") == {"a": cell}
+    rows = {b"a": cell.encode(), b"b": cell[1:].encode()}
+    assert round_trip(tmp_path / "a.csv", rows, FileLayout(spreadsheet=True)) == rows
 
 
 def test_column_names_are_escaped_for_spreadsheets_too(tmp_path: Path) -> None:

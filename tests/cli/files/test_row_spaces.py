@@ -13,7 +13,7 @@ from kvstore.datatools.files.row_layout import FileLayout
 from kvstore.errors import ConfigurationError
 from tests.cli.files.rows import read, refusal, rows_of
 
-AS_WRITTEN = {"strips_spaces": False, "spreadsheet": False}
+AS_WRITTEN = {"strips_spaces": False, "spreadsheet": False, "escapes": False}
 
 
 @pytest.mark.parametrize("header", [True, False])
@@ -56,9 +56,12 @@ def answer(question, rows, text, dialect):
     if "--keep-spaces" in question:
         assert any(cell != cell.strip(" ") for cell in cells), rows
         return {"strips_spaces": False}
+    if "--no-escapes" in question:
+        assert any("\\" in cell for cell in cells), rows
+        return {"escapes": False}
     if "--no-spreadsheet" in question:
         assert any(cell.startswith("'") for cell in cells), rows
-        return {"spreadsheet": False}
+        return {"spreadsheet": False, "escapes": False}
     assert "several characters may be the delimiter" in question, rows
     assert has_several_delimiters(text) or "\t" in rows[0][0], rows
     return {"delimiter": csv.get_dialect(dialect).delimiter}

@@ -151,7 +151,10 @@ def test_folders_without_a_column_name_give_one_warning(path, capsys):
     part(path, "20095/part-0", code=["b"])
     assert objects(path) == [{"code": "a"}, {"code": "b"}]
     (warning,) = capsys.readouterr().err.splitlines()
-    assert "such as 10115 are not added" in warning
+    assert warning.endswith("rename them as in COLUMN=10115")
+    for folder in list(path.iterdir()):
+        folder.rename(path / f"zip={folder.name}")
+    assert objects(path) == [{"code": "a", "zip": 10115}, {"code": "b", "zip": 20095}]
 
 
 @pytest.mark.parametrize("name", ["_b.parquet", ".old/b.parquet"])
@@ -164,6 +167,8 @@ def test_a_skipped_file_that_may_hold_rows_gives_a_warning(path, capsys, name):
     part(path, name, code=["b"])
     assert objects(path) == [{"code": "a"}]
     assert f"skipped {name}" in capsys.readouterr().err
+    (path / name).rename(path / "b.parquet")
+    assert objects(path) == [{"code": "a"}, {"code": "b"}]
 
 
 def test_a_table_with_unfinished_rows_is_refused(path):

@@ -8,6 +8,7 @@ import lzma
 import signal
 import xml.etree.ElementTree as ET
 from collections.abc import Callable, Sequence
+from compression import zstd
 from pathlib import Path
 
 import pytest
@@ -176,7 +177,7 @@ def test_a_binary_history_is_refused_with_advice(command: Command, tmp_path: Pat
     assert message.endswith("line 1: not UTF-8; save the file as UTF-8")
 
 
-@pytest.mark.parametrize("pack", [gzip.compress, lzma.compress])
+@pytest.mark.parametrize("pack", [gzip.compress, lzma.compress, zstd.compress])
 def test_a_history_may_be_compressed(
     command: Command, good: str, tmp_path: Path, pack: Callable[[bytes], bytes]
 ) -> None:
