@@ -24,7 +24,7 @@ _ESCAPES_ADVICE: Final = (
 def needs_quotes(cell: str, delimiter: str, *, is_first: bool) -> bool:
     """Returns whether only double quotes keep `cell` whole. As the first cell of a row, it could
     also pass for a byte-order mark, a directive or a blank line."""
-    if any(each in cell for each in ('"', "\r", "\n", delimiter)):
+    if '"' in cell or delimiter in cell or "\n" in cell or "\r" in cell:
         return True
     return is_first and _ROW_START.match(cell) is not None
 
