@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,8 @@ def round_trip(path: Path, rows: dict[bytes, bytes], layout: FileLayout) -> dict
     with row_writer(path, layout) as writer:
         for row, ttl_ms in zip(rows.items(), ttls_ms, strict=True):
             writer.write(*row, ttl_ms)
+    if "--no-spreadsheet" in writer.import_options:  # for a cell such as '=1
+        layout = replace(layout, spreadsheet=False)
     found = rows_of(path, layout)
     assert [row.ttl_ms for row in found] == ttls_ms
     return {row.key: row.value for row in found}
