@@ -46,8 +46,11 @@ from kvstore.codec.record import HEADER_BYTES, record_expiry_ms
 
 SCAN_FORMAT: Final = 1
 WIDE_SCAN_FORMAT: Final = 2
-MATCHING_STEPS_MAX: Final = 2_000_000
-"""The most comparisons of bytes that a page's pattern may need, which take about 5 ms."""
+MATCHING_KEYS_MAX: Final = 512
+MATCHING_BYTES_MAX: Final = 128 << 10
+MATCHING_STEPS_MAX: Final = 200_000
+"""The most keys and bytes that a page with a pattern examines, and the most comparisons of bytes.
+Such pages follow each other without a pause, so each must take well under a millisecond."""
 _FIRST_WORD: Final = rb"(?s)[^A-Za-z0-9\x80-\xff]*[A-Za-z0-9\x80-\xff]++."
 _WIDE: Final = bytes((WIDE_SCAN_FORMAT,))
 _KEYS_ONLY: Final = 1
@@ -251,7 +254,11 @@ def decode_page(data: bytes) -> Page:
 
 def without_pattern(scan: Scan) -> Scan:
     """Returns the scan whose page `matching_page` needs."""
-    return replace(scan, pattern=None, count=False, keys_only=scan.keys_only or scan.count)
+    limit = min(scan.limit or MATCHING_KEYS_MAX, MATCHING_KEYS_MAX)
+    bytes_max, keys_only = min(scan.bytes_max, MATCHING_BYTES_MAX), scan.keys_only or scan.count
+    return replace(
+        scan, pattern=None, limit=limit, bytes_max=bytes_max, count=False, keys_only=keys_only
+    )
 
 
 def matching_page(page: Page, pattern: KeyPattern, *, counts: bool) -> Page:

@@ -13,7 +13,7 @@ from kvstore.client.dispatch.read_sections import FreshnessBound, ScanSection
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec.scan import Page, Scan, ViewAction, encode_scan
+from kvstore.codec.scan import MATCHING_KEYS_MAX, Page, Scan, ViewAction, encode_scan
 from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
 PAUSE_S_MIN: Final = 0.05
@@ -30,8 +30,7 @@ LEVEL_KEYS_MIN: Final = 64
 LEVEL_TOTAL_KEYS_MIN: Final = 256
 """The fewest keys that a scan of one level requests from each partition, and from all together."""
 EXAMINED_KEYS_MIN: Final = 128
-_EXAMINED_KEYS_MAX: Final = 8192
-"""A scan with a pattern and a limit examines ever more keys per page, between these numbers."""
+"""A scan with a pattern and a limit examines this many keys of a partition at first, then more."""
 
 
 class PageSource(Protocol):
@@ -165,9 +164,7 @@ class PartitionScan:
             return None
         limit = query.limit
         if rest.pattern is not None and not rest.separator:
-            limit = min(
-                8 * limit, _EXAMINED_KEYS_MAX
-            )  # the limit counts the keys that do not match
+            limit = min(8 * limit, MATCHING_KEYS_MAX)  # the limit counts the keys that do not match
         elif exceeds_share:  # the partition may have all keys, as with a hash tag
             limit = min(rest.limit or 0, 8 * limit)
         self._query = Scan(

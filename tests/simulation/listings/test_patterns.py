@@ -185,7 +185,7 @@ def test_a_search_without_matches_ends_early_and_goes_on_from_there(stage):
             keys, start = await search_keys(kv, search)
             found, pages = found + [key for key in keys if key.endswith(b"999")], pages + 1
         assert found == [b"key/0%d999" % number for number in range(6)]
-        assert 1 < pages < 20
+        assert 1 < pages < 30
 
     program = stage.program()
     program.run(check(program.kv))

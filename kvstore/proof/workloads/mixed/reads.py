@@ -166,8 +166,15 @@ async def scan(actor: Actor, *, consistent: bool = False, needs_records: bool = 
         (client.scan_records, client.scan_records, client.scan, client.scan_keys)
     )
     method = client.scan_records if needs_records else method
+    # A pattern that all keys match.
+    match = b"*?" if reverse else None
     entries = method(
-        prefix=prefix, reverse=reverse, consistent=consistent, consistency=level, receipts=receipts
+        prefix=prefix,
+        match=match,
+        reverse=reverse,
+        consistent=consistent,
+        consistency=level,
+        receipts=receipts,
     )
     with actor.recording(call):
         async with aclosing(entries):

@@ -147,7 +147,10 @@ class ReadServer:
             if scan is not None:
                 pages += 1
                 size = self._serve_scan(replica, state, request, scan)
-                self._charge(_SCAN_BYTES + _PAGE_FACTOR * size, state.engine.read_s - began_s)
+                cost = _SCAN_BYTES + _PAGE_FACTOR * size
+                # An empty page does not keep its client busy, so a pattern ends the turn.
+                cost = cost if scan.pattern is None else max(cost, TURN_READ_BYTES_MAX)
+                self._charge(cost, state.engine.read_s - began_s)
                 continue
             if at_once:
                 end = position + len(request.keys)
