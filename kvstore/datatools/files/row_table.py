@@ -81,11 +81,16 @@ class _Table:
         self._spacers = unnamed if len(unnamed) > 1 and mapper.uses("") else []
         """Columns without a name that cannot be told apart. They may only be empty."""
         self._is_escaped = False
+        self._needed = [name for name in mapper.key_fields if name in self._used]
+        """The columns without which a line may be the rest of the value above it."""
 
     def fields(self, row: Row) -> dict[str, object]:
         """Returns the cells of `row` by their names. Raises LineError."""
         cells = row.cells
         fields: dict[str, object] = dict(zip(self._names, cells, strict=False))
+        for name in self._needed:
+            if not fields[name]:
+                raise LineError(row.line, f"{empty_key_message(name)}, or {DATABASE_ADVICE}")
         for name, at in self._used.items():
             if self._is_escaped:
                 fields[name] = _unescaped(cells[at], row.line)
@@ -112,7 +117,8 @@ class _DelimitedTable(_Table):
         super().__init__(first, layout, mapper)
         self._is_escaped = bool(layout.escapes)
         self._data = [at for name, at in self._used.items() if name != TTL_FIELD]
-        self._key_fields = [name for name in mapper.key_fields if name in self._used]
+        if source.delimiter not in PLAIN_DELIMITERS:
+            self._needed = []  # quotes keep the lines of a value together
         columns = len(self._names)
         self._header_cells = len(first.cells) if layout.header else columns
         is_tail_unused = not mapper.is_native and not mapper.uses("")
@@ -137,7 +143,6 @@ class _DelimitedTable(_Table):
         self._doubts.check(row, self._data)
         if self._source.delimiter in PLAIN_DELIMITERS:
             self._check_surplus(row)
-            self._check_key(row)
         return super().fields(row)
 
     def _check_width(self, row: Row) -> None:
@@ -157,12 +162,6 @@ class _DelimitedTable(_Table):
                 f" delimiters, or {self._delimiter_advice()}",
             )
         self._surplus = surplus
-
-    def _check_key(self, row: Row) -> None:
-        """Refuses a line without a key, which may be the rest of the value above it."""
-        for name in self._key_fields:
-            if not row.cells[self._used[name]]:
-                raise LineError(row.line, f"{empty_key_message(name)}, or {DATABASE_ADVICE}")
 
     def _width_advice(self, row: Row) -> str:
         """Says what to do about a row with too many or too few cells."""
