@@ -188,7 +188,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
     The nodes exit after the file, because idle clusters in four workers take a third of a core.
     """
-    with LocalCluster(data_dir=tmp_path_factory.mktemp("cluster")) as running:
+    with LocalCluster(partitions=16, data_dir=tmp_path_factory.mktemp("cluster")) as running:
         yield running
 
 

@@ -76,7 +76,7 @@ def main() -> None:
     FOLDER.mkdir(exist_ok=True)
     listen = [f"127.0.0.1:{port}" for port in free_ports("127.0.0.1", 2)]
     ended = Event()
-    with Browser(chromium) as browser, LocalCluster() as cluster:
+    with Browser(chromium) as browser, LocalCluster(partitions=16) as cluster:
         users = Thread(target=lambda: asyncio.run(_generate_load(cluster.endpoints, ended)))
         users.start()
         try:

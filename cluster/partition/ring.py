@@ -16,7 +16,7 @@ alone, for ten nodes and one copy (benchmarks/results/placement.md).
 
 With 256 partitions, the table leaves the fullest node 2% above the mean, and the hashes over 30%.
 But rendezvous hashing and Maglev balance single keys better and need no planner, Maglev looks up
-faster, and our default of 16 partitions is too coarse for ten nodes.
+faster, and two partitions for each node, our default, are too coarse for an even spread.
 """
 
 from __future__ import annotations

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from kvstore.cluster.partition.counts import default_partitions
 from kvstore.errors import ConfigurationError
 from kvstore.local.certs import client_command, is_secure, user_given_settings
 from kvstore.local.ports import consecutive_ports, free_ports
@@ -47,7 +48,7 @@ class LaunchPlan:
         """
         count = self.nodes or 3
         shape = LocalClusterConfig(
-            partitions=16 if self.partitions is None else self.partitions,
+            partitions=default_partitions(count) if self.partitions is None else self.partitions,
             replicas=min(3, count) if self.replicas is None else self.replicas,
             settings=stringify_settings(self.settings),
         )

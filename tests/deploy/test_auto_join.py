@@ -44,10 +44,11 @@ class Supervisor:
 
     def start(self, *nodes: str, **variables: str) -> None:
         inherited = {name: value for name, value in os.environ.items() if "KVSTORE_" not in name}
+        inherited["KVSTORE_PARTITIONS"] = "2"
         initial_nodes = ",".join(f"{node}={self._addresses[node]}" for node in self.founders)
         for node in nodes:
             argv = [
-                *(sys.executable, "-P", "-m", "kvstore", "serve", "--auto-join", "--partitions=2"),
+                *(sys.executable, "-P", "-m", "kvstore", "serve", "--auto-join"),
                 f"--initial-nodes={initial_nodes}",
                 f"--node-id={node}",
                 f"--listen={self._addresses[node]}",
@@ -220,3 +221,17 @@ def test_founders_stay_one_cluster_when_the_initial_nodes_shrink(nodes: Supervis
     assert replica_ids(nodes) == {"n1": 1, "n2": 2, "n3": 3}
     with nodes.client() as client:
         assert client.get("key") == b"value"
+
+
+def test_a_cluster_keeps_its_partitions_if_its_nodes_start_with_another_default(nodes):
+    nodes.start(*FOUNDERS, KVSTORE_PARTITIONS="16")
+    nodes.until_caught_up(*FOUNDERS)
+    with nodes.client() as client:
+        client.put_many({f"key/{number}": "1" for number in range(100)})
+    for node, stop in (("n1", nodes.stop), ("n2", nodes.wipe)):
+        stop(node)
+        nodes.start(node, KVSTORE_PARTITIONS="", KVSTORE_REJOIN="true")
+        nodes.until_caught_up(node)
+        assert "the cluster keeps its" not in nodes.log(node)
+    with nodes.client() as client:
+        assert (len(client.cluster_map().partitions), client.count()) == (16, 100)

@@ -187,8 +187,8 @@ await() {
         sleep 1.5
     done
 }
-# Of 16 partitions with 3 replicas each, one of 4 or 5 nodes gets at least 9.
-has_its_share() { "$kvstore" nodes | grep -Eq "^$1 .* partitions=(9|1[0-9]) coming=0 "; }
+# Of 6 partitions with 3 replicas each, one of 4 or 5 nodes gets at least 3.
+has_its_share() { "$kvstore" nodes | grep -Eq "^$1 .* partitions=[3-6] coming=0 "; }
 have_the_form() { [ "$("$kvstore" status | grep -c " form=$form")" -eq 3 ]; }
 is_healthy() { [ "$(docker inspect --format '{{.State.Health.Status}}' "$(compose ps -q "$1")")" = healthy ]; }
 is_member() { "$kvstore" nodes | grep "^$1 " >/dev/null; }

@@ -26,7 +26,7 @@ from tests.kubernetes.writer import Plan
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
 
-PARTITIONS, COPIES = 16, 3
+COPIES = 3
 _WRITE_100_KEYS = """
 from concurrent.futures import ThreadPoolExecutor
 from kvstore import Client, KVStoreError
@@ -77,12 +77,13 @@ def wait_until_balanced(release: Namespace, count: int) -> None:
     """Waits until exactly the first `count` nodes share the partitions evenly."""
     release.wait_for_rollout()
     names = {f"kvstore-{number}" for number in range(count)}
+    partitions = len(json.loads(release.kvstore("status", "--output=json"))["partitions"])
 
     def is_balanced() -> bool:
         found = json.loads(release.kvstore("nodes", "--output=json"))
         held = {node["node"]: node["partitions"] for node in found["nodes"]}
         is_even = max(held.values()) - min(held.values()) <= 1
-        is_whole = sum(held.values()) == PARTITIONS * COPIES
+        is_whole = sum(held.values()) == partitions * COPIES
         return found["settled"] and held.keys() == names and is_even and is_whole
 
     until(is_balanced, f"{count} nodes are balanced")

@@ -56,6 +56,7 @@ class IdleCluster:
         fields = {name: field.default for name, field in NodeSettings.model_fields.items()} | {
             "initial_nodes": {name: f"{name}:{PORT}" for name in names},
             "data_dir": Path("/data"),
+            "partitions": 16,
             "commit_log_segment_bytes": 1 << 16,
             "disk_reserve_bytes": 0,
             **changes,

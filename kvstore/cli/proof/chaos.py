@@ -119,7 +119,8 @@ def add_chaos(parser: Parser) -> None:
 
     add = parser.add_argument_group("a new cluster").add_argument
     add("--nodes", metavar="N", type=integer(1, 16), default=3, help="How many nodes it has.")
-    add("--partitions", metavar="N", type=integer(1, 1024), default=16, help="How many partitions.")
+    text = "How many partitions. [default: 2 for each node, and at least 6]"
+    add("--partitions", metavar="N", type=integer(1, 1024), help=text)
     kinds = tuple(kind.value for kind in NetworkKind)
     text = "How to break its network. Namespaces need root."
     add("--network", metavar="|".join(kinds), choices=kinds, default=kinds[0], help=text)

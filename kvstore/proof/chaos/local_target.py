@@ -77,7 +77,7 @@ class LocalTarget(ProcessTarget):
         self,
         *,
         nodes: int = 3,
-        partitions: int = 16,
+        partitions: int | None = None,
         network: NetworkKind = NetworkKind.PROXY,
         secure: bool = False,
         zones: int = 1,

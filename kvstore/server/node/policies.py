@@ -10,6 +10,7 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import NodeId, ReplicaId
+from kvstore.cluster.partition.counts import default_partitions
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings
 from kvstore.cluster.partition.placement import initial_map
 from kvstore.cluster.raft.config import RaftConfig
@@ -70,12 +71,14 @@ def first_map(
 
     `incarnations` has the random ids of the nodes' data, as far as they are known.
     """
-    limits = settings.limits
+    limits, partitions = settings.limits, settings.partitions
+    if "partitions" not in settings.model_fields_set:
+        partitions = default_partitions(len(settings.initial_nodes))
     first = initial_map(
         uuid.UUID(int=random.getrandbits(128), version=4).hex,
         {NodeId(name): address for name, address in settings.initial_nodes.items()},
         ClusterSettings(
-            partitions=settings.partitions,
+            partitions=partitions,
             replication_factor=settings.replicas,
             key_bytes_max=limits.key_bytes_max,
             value_bytes_max=limits.value_bytes_max,

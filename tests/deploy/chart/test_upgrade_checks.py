@@ -110,6 +110,10 @@ def test_the_notes_warn_of_a_value_that_has_no_effect(last_of, history, warning)
     assert warning in notes
 
 
+def test_a_release_that_stops_naming_its_partitions_gets_no_warning(last_of):
+    assert "WARNING" not in last_of({"partitions": 16}, {}).notes
+
+
 def test_the_notes_call_a_release_open_only_if_that_is_certain(last_of):
     claim = "Any pod that can reach the nodes may read and write"
     assert claim in last_of({}).notes

@@ -38,7 +38,7 @@ def test_a_node_needs_a_name_an_address_a_folder_and_the_initial_nodes() -> None
         "n2": "10.0.0.2:7001",
         "n3": "10.0.0.3:7001",
     }
-    assert settings.partitions == 16
+    assert settings.partitions == 6
     assert settings.replicas == 3
     assert settings.limits.value_bytes_max == 1 << 20
 

@@ -21,6 +21,7 @@ from pydantic import (
     model_validator,
 )
 
+from kvstore.cluster.partition.counts import DEFAULT_PARTITIONS_MIN
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, WEIGHT_MAX
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
 from kvstore.cluster.partition.printable import is_printable
@@ -147,10 +148,11 @@ class SettingsFields(BaseModel):
     )
 
     partitions: int = Field(
-        16,
+        DEFAULT_PARTITIONS_MIN,
         ge=1,
         le=1024,
-        description="Number of partitions, up to 1,024. Fixed at the first start.",
+        description="Number of partitions, up to 1,024. Fixed at the first start. If omitted, more "
+        "than three initial nodes get two each.",
     )
     replicas: int = Field(
         3,
