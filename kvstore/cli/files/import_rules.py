@@ -28,7 +28,7 @@ repeated headers, the rule under a header, a count such as (2 rows), and PowerSh
 With --no-header, the columns are key and value unless you give --key. The import asks for
 --delimiter if several characters fit, and for --spreadsheet or --no-spreadsheet at a cell such as
 '=1+1. Between tabs or bars, it asks for --quotes or --no-quotes if double quotes enclose a cell
-that needs none, or join lines that look like rows.
+for no evident reason, or join lines that look like rows.
 
 Give --escapes for the text formats of PostgreSQL's COPY, MySQL, ClickHouse, Hive and jq's @tsv. A
 cell \\N is then null, and double quotes are ordinary characters unless you also give --quotes.

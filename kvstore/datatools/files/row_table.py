@@ -111,7 +111,8 @@ class _DelimitedTable(_Table):
     def __init__(
         self, first: Row, source: DelimitedRows, layout: FileLayout, mapper: RowMapper
     ) -> None:
-        self._source, self._doubts = source, Doubts(first, source.delimiter, layout)
+        self._source = source
+        self._doubts = Doubts(first, source.delimiter, layout, is_named=source.is_named)
         if layout.header:
             first = self._decoded_header(first, layout, mapper)
         super().__init__(first, layout, mapper)
@@ -141,7 +142,7 @@ class _DelimitedTable(_Table):
         if len(row.cells) not in self._widths:
             self._check_width(row)
         self._doubts.check(row, self._data)
-        if self._source.delimiter in PLAIN_DELIMITERS:
+        if self._source.delimiter == "|":  # a stray tab is far more common than one in a value
             self._check_surplus(row)
         return super().fields(row)
 

@@ -68,6 +68,8 @@ CASES = [
     case('key|value\na|"1"\n', "", "--no-quotes", rows={"a": '"1"'}),
     case('key|value\na|"1"\n', "", "--quotes"),
     case(TSV + 'a\t"1"\nb\t\\\\\n', "", "--escapes --no-quotes", rows={"a": '"1"', "b": "\\"}),
+    case(TSV + 'a\t"1\nb\t\\N\n', "", "--escapes --no-quotes", rows={"a": '"1', "b": "null"}),
+    case(KV + 'a,1\\"\n', "", "--escapes", rows={"a": '1"'}),
     case(KV + 'a,"1"\n', "--escapes", "--quotes"),
     case('key|value\na|"1""2"\n(1 row)\n', "", "--no-quotes", rows={"a": '"1""2"'}),
     case(TSV + 'a\t"1\nb\t2"\n', "", "--quotes", rows={"a": "1\nb\t2"}),
@@ -86,6 +88,12 @@ CASES = [
     case("a,1\n", "", "--no-header"),
     case("a,1\n", "--key id --value n", "--no-header --key 1 --value 2"),
     case("a,1\n", "--key id", "--no-header --key 1", rows={"a": '{"1": "a", "2": "1"}'}),
+    case(
+        "a,b,1\n",
+        "--key u/{{{x}}}/{y} --value n",
+        "--no-header --key 'u/{{{1}}}/{2}' --value 3",
+        rows={"u/{a}/b": "1"},
+    ),
     case("id,n\na,1\n", "", "with --key, and", options="--key id --value n"),
     case("a,1,x\n", "--no-header", "--key 1 --value 2"),
     case("key,value,x\na,1,2\n", "", "--value value"),
@@ -182,6 +190,7 @@ def test_following_the_advice_gives_the_values(command, tmp_path, case):
 OF_EXPORTS = {"exporter", "row_writer", "columns", "to_fields", "_note_exported", "_parse_object"}
 OF_WRONG_OPTIONS = {"__post_init__", "check", "_parse_key_template", "import_options"}
 OF_OTHER_CAUSES = {"row_parquet", "_records", "_check_signature", "_read_multi_chunk_value", "_put"}
+OF_OTHER_CAUSES |= {"zstandard"}
 """Files that are not text, rows of more than 100 Mi characters, and failures of the cluster."""
 
 

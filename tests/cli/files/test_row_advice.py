@@ -18,6 +18,7 @@ CONSUL = '[{"key": "a", "flags": 0, "value": "MQ=="}]'
 LEASED = '{"kvs": [{"key": "YQ==", "value": "MQ=="}, {"key": "Yg==", "lease": 7}]}'
 NAMESPACES = CONSUL[:-1] + ', {"key": "a", "flags": 0, "value": "Mg==", "namespace": "n"}]'
 A = [("a", "1")]
+SPLIT = [("a", '"1'), ("b", '2"')]
 
 
 def advised_options(message):
@@ -46,7 +47,7 @@ def imported(command, path, *options):
         ("key,value\na, 1\n", "", [A, [("a", " 1")]]),
         ("n,id\n1, a\n", "--key id --value n", [A, [(" a", "1")]]),
         ("key,value\na,'=1\n", "", [[("a", "=1")], [("a", "'=1")]]),
-        ('key\tvalue\na\t"1\nb\t2"\n', "", [[("a", '"1'), ("b", '2"')], [("a", "1\nb\t2")]]),
+        ('key\tvalue\na\t"1\nb\t2"\n', "", [SPLIT, [("a", "1\nb\t2")], SPLIT]),
         ("key,value\na,\udce9\n", "", [[("a", "é")]]),
         ("id,n\na,\udce9\n", "--key id --value n", [[("a", "é")]]),
         ("id,n\na,2\na,1\n", "--key id --value n", [[("a", "2"), *A]]),
