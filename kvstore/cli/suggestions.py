@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from kvstore.cli.ignored_options import CONNECTION_OPTIONS
-from kvstore.cli.options import given_options
+from kvstore.cli.options import Options, given_options
 from kvstore.cli.parser import shell_word
 from kvstore.codec.text import prefix_option
 
@@ -26,14 +26,24 @@ _SUGGESTION: Final = re.compile(
 )
 """Matches the commands that the sentences of nodes and of the client suggest, unless such a command
 is the subject of a statement."""
+_TARGET_OPTIONS: Final = ("--to", "--to-tls-ca", "--to-tls-cert", "--to-tls-key", "--to-token-file")
 _NAMED_SIDE: Final = re.compile("` on the (source|target)")
 
 
 def connection_options(args: Namespace, *, with_login: bool = True) -> str:
     """Returns the typed options that select a cluster and log in, each after a space."""
-    given = given_options(args)
+    return spelled_out(given_options(args), with_login=with_login)
+
+
+def spelled_out(given: Options, *, with_login: bool = True) -> str:
+    """Returns those of `given` that select a cluster and log in, each after a space."""
     names = CONNECTION_OPTIONS if with_login else ("--endpoints", "--tls-ca")
     return _joined({name: getattr(given, name[2:].replace("-", "_")) for name in names})
+
+
+def target_options(args: Namespace) -> str:
+    """Returns the typed options that select a target cluster and log in, each after a space."""
+    return _joined({name: getattr(args, name[2:].replace("-", "_")) for name in _TARGET_OPTIONS})
 
 
 def for_this_cluster(text: str, args: Namespace) -> str:
@@ -43,20 +53,23 @@ def for_this_cluster(text: str, args: Namespace) -> str:
 
 
 def for_either_cluster(text: str, args: Namespace) -> str:
-    """Completes the commands that a message of `mirror` or `switchover` suggests.
+    """Completes the commands that a message of `mirror`, `switchover` or `copy` suggests.
 
     A command is for the cluster that the words after it name, or else that the message begins with.
     """
     to = (args.to, args.to_tls_ca, args.to_tls_cert, args.to_tls_key, args.to_token_file)
     options = {
         "source": connection_options(args),
-        "target": _joined(dict(zip(CONNECTION_OPTIONS, to, strict=True))),
+        "target": _joined(dict(zip(CONNECTION_OPTIONS, to, strict=True)))
+        if args.to
+        else connection_options(args),
     }
+    mirrored = b"" if hasattr(args, "to_prefix") else args.prefix
 
     def completed(found: re.Match[str]) -> str:
         named = _NAMED_SIDE.match(text, found.end())
         side = named[1] if named else text.partition(": ")[0]
-        prefix = prefix_option(args.prefix) if found[0] == "kvstore promote" else ""
+        prefix = prefix_option(mirrored) if found[0] == "kvstore promote" else ""
         return found[0] + prefix + options.get(side, "")
 
     return _SUGGESTION.sub(completed, text)

@@ -29,8 +29,8 @@ NOT_IN_THE_SCRIPT = {
     *("serve", "redis", "http", "dashboard", "mirror", "shell"),
     # These test kvstore itself.
     *("simulate", "chaos"),
-    # The last release lacks this.
-    "local prepare",
+    # The last release lacks these.
+    *("local prepare", "copy", "edit"),
 }
 
 

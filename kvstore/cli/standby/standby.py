@@ -156,17 +156,22 @@ def add_switchover(parser: Parser) -> None:
 
 
 def _add_target(parser: Parser) -> None:
-    add = parser.option
-    add("--to HOST:PORT,…", "Nodes of the target cluster. Required.")
+    parser.option("--to HOST:PORT,…", "Nodes of the target cluster. Required.")
     parser.prefix_option()
     parser.switch("--overwrite", "Copy all keys again, and delete those only in the target.")
     parser.switch("--yes", "With --overwrite: do not ask.")
+    add_target_login(parser)
+    parser.extra_argument_hint = "--to {}"
+    parser.set_defaults(prefix=b"")
+
+
+def add_target_login(parser: Parser) -> None:
+    """Adds the options with which a command logs in to the cluster of --to."""
+    add = parser.option
     add("--to-tls-ca FILE", "As --tls-ca, for the target.")
     add("--to-tls-cert FILE", "As --tls-cert, for the target.")
     add("--to-tls-key FILE", "As --tls-key, for the target.")
     add("--to-token-file FILE", "As --token-file, for the target.")
-    parser.extra_argument_hint = "--to {}"
-    parser.set_defaults(prefix=b"")
 
 
 def _target_options(options: Options, args: Namespace) -> Options:
@@ -174,6 +179,11 @@ def _target_options(options: Options, args: Namespace) -> Options:
         raise ConfigurationError("--to is missing: name nodes of the target cluster")
     if not args.overwrite:
         report_ignored(args, ["--yes"], "only --overwrite asks")
+    return options_for_target(options, args)
+
+
+def options_for_target(options: Options, args: Namespace) -> Options:
+    """Returns the options for the cluster of --to, which gets none of the source's credentials."""
     if (args.to_tls_cert or args.to_tls_key) and not args.to_tls_ca:
         raise ConfigurationError("--to-tls-ca is missing: a certificate for the target needs it")
     return Options(

@@ -52,8 +52,15 @@ class TtlReader:
     clock's offset from that.
     """
 
-    def __init__(self, client: AsyncClient | AsyncSnapshot[bytes], partitions: int) -> None:
+    def __init__(
+        self,
+        client: AsyncClient | AsyncSnapshot[bytes],
+        partitions: int,
+        moment_s: float | None = None,
+    ) -> None:
+        """`moment_s` is the monotonic time of a snapshot, from which its TTLs count."""
         self._client = client
+        self._moment_s = moment_s
         self._partitions = partitions
         self._clock_origin_s: dict[int, float] = {}
         """When each partition's clock was 0."""
@@ -74,7 +81,7 @@ class TtlReader:
                 return None
             if left_s and current.mod_revision == record.mod_revision:
                 self._clock_origin_s[partition] = (
-                    time.monotonic() + left_s - record.expiry_ms / 1000
+                    (self._moment_s or time.monotonic()) + left_s - record.expiry_ms / 1000
                 )
             record = current
         if not record.expiry_ms:

@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.lock.parts import LockPart, lock_part
-from kvstore.client.outcomes import gather_all
 from kvstore.codec.limits import Limits
 from kvstore.codec.text import counted
 from kvstore.console.printing import print_message, shortened
+from kvstore.datatools.bulk.putter import Putter
 from kvstore.datatools.bulk.rows import Row, is_state_key
 from kvstore.datatools.bulk.writer import in_steps, sweeper_keys_last
 from kvstore.errors import (
-    BatchFailed,
     ConfigurationError,
     InvalidArgument,
-    KVStoreError,
-    OutcomeUnknown,
 )
 from kvstore.gateways.redis.write_order import Step
 
@@ -113,7 +110,7 @@ class LargestRows:
                 raise InvalidArgument(f"{location}: {problem}") from problem
 
 
-class Importer:
+class Importer(Putter):
     """Writes the rows of an imported file or a backup to the cluster, in batches.
 
     Each batch has the rows that were read while the previous batch was written. If several rows
@@ -123,16 +120,10 @@ class Importer:
     def __init__(
         self, rows: Iterator[Row[bytes]], advance: Callable[[int], None], origin: str = ""
     ) -> None:
-        """Prepares to import `rows`, whose iteration may raise KVStoreError.
-
-        `advance` is called with the number of finished rows. In errors, `origin` precedes the
-        number of a row, as in "a.csv, line".
-        """
-        self.done = 0
-        """How many rows were written, or superseded by a later row with the same key."""
+        """Prepares to import `rows`, whose iteration may raise KVStoreError. A row that a later
+        one supersedes counts as done."""
+        super().__init__(advance, origin)
         self._rows = rows
-        self._advance = advance
-        self._origin = origin
 
     async def run(self, client: AsyncClient) -> None:
         """Puts all rows. On an error, puts the rows that precede it, and then raises the error."""
@@ -141,46 +132,8 @@ class Importer:
             latest = {row.key: row for row in rows}
             # Only the sweeper's keys wait, so that all other rows before an invalid one are put.
             for step in in_steps(latest.values(), first=Step.DELETE_PAGES):
-                await self._put_all(client, step)
+                await self.put_all(client, step)
             self.done += len(rows) - len(latest)
-
-    async def _put_all(self, client: AsyncClient, rows: Iterable[Row[bytes]]) -> None:
-        """Puts rows with distinct keys, in any order."""
-        by_ttl: dict[int, list[Row[bytes]]] = {}
-        for row in rows:
-            by_ttl.setdefault(row.ttl_ms, []).append(row)
-        await gather_all(self._put(client, each) for each in by_ttl.values())
-
-    async def _put(self, client: AsyncClient, rows: list[Row[bytes]]) -> None:
-        """Puts rows with distinct keys and the same TTL.
-
-        Puts of unknown outcome are retried, until a retry stores nothing.
-        """
-        is_retry = False
-        while rows:
-            try:
-                values = {row.key: row.value for row in rows}
-                await client.put_many(values, ttl=rows[0].ttl_ms / 1000 or None)
-                failed: dict[bytes, KVStoreError] = {}
-            except BatchFailed as problem:
-                failed = problem.failed
-            except KVStoreError as problem:
-                if isinstance(problem, InvalidArgument) and len(rows) > 1:
-                    # One invalid row failed the whole batch. Bisect, to put the rows before it.
-                    await self._put(client, rows[: len(rows) // 2])
-                    await self._put(client, rows[len(rows) // 2 :])
-                    return
-                failed = {rows[0].key: problem}
-            self.done += len(rows) - len(failed)
-            self._advance(self.done)
-            is_stuck = is_retry and len(failed) == len(rows)
-            rows, is_retry = [row for row in rows if row.key in failed], True
-            for row in rows:
-                reason = failed[row.key]
-                if is_stuck or not isinstance(reason, OutcomeUnknown):
-                    location = f"{self._origin} {row.line}, " if row.line else ""
-                    advice = "; to wait longer, raise --timeout" if is_stuck else ""
-                    raise type(reason)(f"{location}key {shortened(row.key)}: {reason}{advice}")
 
 
 class _ReadAhead:

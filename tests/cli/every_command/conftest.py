@@ -26,6 +26,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         patch.chdir(tmp_path_factory.mktemp("site"))
         patch.setenv("KVSTORE_ENDPOINTS", cluster.endpoints)
         patch.setenv("KVSTORE_TIMEOUT", "30")
+        for name in ("VISUAL", "EDITOR"):
+            patch.setenv(name, "echo edited>")
         with LocalCluster(1, partitions=1, data_dir="stopped"):
             Path("rows.csv").write_text("key,value\nk,imported\n")
             Path("history.jsonl").write_text(_HISTORY)

@@ -68,6 +68,7 @@ READS: Final = (
     *(Scenario(line, _USER) for line in ("user list", "role list")),
     Scenario("import rows.csv --dry-run"),
     Scenario("export -", _KEY),
+    Scenario("copy --prefix k --to-prefix unused/ --dry-run", _KEY),
     Scenario("backup -"),
     Scenario("restore saved --check", _SAVED),
     Scenario("restore {archive} --list"),
@@ -93,6 +94,7 @@ SERVICES: Final = (
 WRITES: Final = (
     Scenario("put k 2", _KEY, _value("2")),
     Scenario("put k 2 --if-absent", _KEY, _value("1"), code=6),
+    Scenario("edit k", _KEY, _value("edited")),
     Scenario("increment k", _KEY, _value("2")),
     Scenario("append k 2", _KEY, _value("12")),
     Scenario("touch k --no-ttl", ("put k 1 --ttl 1h",), ("ttl k", "null")),
@@ -107,6 +109,12 @@ WRITES: Final = (
     Scenario("lock job true", (), ("exists job", "false")),
     Scenario("import rows.csv", _KEY, _value("imported")),
     Scenario("export out.csv", _KEY, ("import out.csv --dry-run", '"k"')),
+    Scenario("copy --prefix k --to-prefix c/ --overwrite", _KEY, ("get c/", '"value": "1"')),
+    Scenario(
+        "copy --prefix k --to {standby} --overwrite",
+        (*_KEY, *_EMPTY_STANDBY),
+        _value("1", _STANDBY),
+    ),
     Scenario("backup out --force", _KEY, ("restore out --check", "contents_hash")),
     Scenario(f"restore saved {_STANDBY}", (*_SAVED, *_EMPTY_STANDBY), _value("1", _STANDBY)),
     Scenario("restore saved --prefix k --replace --yes", (*_SAVED, "put k 2"), _value("1")),

@@ -66,7 +66,7 @@ def test_an_error_names_the_line_and_all_earlier_rows_are_written() -> None:
 
 async def put_as_one_batch(store: FakeClient, rows: list[Row]) -> int:
     importer = Importer(iter(()), lambda _done: None, "a, line")
-    await importer._put_all(cast("AsyncClient", store), rows)
+    await importer.put_all(cast("AsyncClient", store), rows)
     return importer.done
 
 
