@@ -118,7 +118,7 @@ CASES: list[Case] = [
         (("scan", "--cursor", ELSEWHERE, *more), "another range or direction", REFUSED)
         for more in (("--prefix", "k"), ("--start", "k"), ("--end", "k"), ("--reverse",))
     ),
-    (("delete-range", "--yes"), "delete-range needs --prefix, --start or --end", USAGE),
+    (("delete-range", "--yes"), "delete-range needs --prefix, --match, --start or --end", USAGE),
 ]
 
 

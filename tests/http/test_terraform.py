@@ -109,3 +109,9 @@ def test_only_the_holder_writes_and_unlocks_and_each_request_may_be_repeated(
     assert [send("LOCK", "next"), write(holder), send("UNLOCK", holder)] == [200, 412, 423]
     assert http("UNLOCK", "/v1/kv/state").status == 200
     assert list(kv.scan()) == [(b"state", b"%d" % holder)]
+
+
+def test_a_forced_unlock_leaves_a_key_that_only_has_the_name_of_a_lock(http, kv):
+    kv.put("app/Cargo.lock", "data")
+    assert http("UNLOCK", "/v1/kv/app/Cargo").status == 412
+    assert kv.get("app/Cargo.lock") == b"data"

@@ -13,12 +13,13 @@ from typing import Final
 
 from kvstore.client.txn.compare import revision_of
 from kvstore.client.txn.write_buffer import WriteBuffer
+from kvstore.client.usage import DeletedRange
 from kvstore.client.values import record_of
 from kvstore.codec.record import Record
 from kvstore.codec.steps import LARGE_KEYS_MAX
-from kvstore.codec.transaction import KEYS_END, Comparison, Relation, Subject, number_operand
+from kvstore.codec.transaction import Comparison, Relation, Subject, number_operand
 
-_RANGES_MAX: Final = 64
+_RANGES_MAX: Final = 256
 
 
 @dataclass(slots=True)
@@ -56,8 +57,9 @@ class OutsideCalls:
         self.writes = 0
         """The number of writes so far, which also orders them."""
         self._written: dict[bytes, int] = {}
-        self._cleared: dict[tuple[bytes, bytes], int] = {}
-        """The number of the last write, by key and by range."""
+        self._cleared: dict[DeletedRange, int] = {}
+        """The number of the last write, by key and by range. Beyond their bounds, an outdated row
+        of a scan guards its key, which can cause a conflict, but loses no update."""
 
     def note_read(self, key: bytes, record: bytes | None, writes: int, *, in_scan: bool) -> None:
         """Implements `CallLog.note_read`."""
@@ -74,20 +76,20 @@ class OutsideCalls:
     def note_write(self, key: bytes, *, is_touch: bool) -> None:
         """Implements `CallLog.note_write`."""
         self.writes += 1
-        self._written[key] = self.writes
+        if len(self._written) < LARGE_KEYS_MAX:
+            self._written[key] = self.writes
         if not is_touch:
             self._seen.pop(key, None)
         elif seen := self._seen.get(key):
             seen.touches += 1
-        self._bound_writes()
 
-    def note_range_delete(self, start: bytes, end: bytes) -> None:
+    def note_range_delete(self, deleted: DeletedRange) -> None:
         """Implements `CallLog.note_range_delete`."""
         self.writes += 1
-        self._cleared[start, end] = self.writes
-        for key in [each for each in self._seen.copy() if start <= each < end]:
+        if len(self._cleared) < _RANGES_MAX:
+            self._cleared[deleted] = self.writes
+        for key in filter(deleted.__contains__, self._seen.copy()):
             self._seen.pop(key, None)
-        self._bound_writes()
 
     def guards(self, validated: Mapping[bytes, Record | None]) -> Iterator[Comparison]:
         """Yields the conditions for the commit, apart from those of the `validated` records."""
@@ -101,9 +103,5 @@ class OutsideCalls:
         if writes == self.writes:
             return False
         ranges = self._cleared.copy().items()
-        last = [number for (start, end), number in ranges if start <= key < end]
+        last = [number for deleted, number in ranges if key in deleted]
         return max([self._written.get(key, 0), *last]) > writes
-
-    def _bound_writes(self) -> None:
-        if len(self._written) > LARGE_KEYS_MAX or len(self._cleared) > _RANGES_MAX:
-            self._written, self._cleared = {}, {(b"", KEYS_END): self.writes}

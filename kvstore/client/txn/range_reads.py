@@ -99,6 +99,8 @@ class RangeReads:
         self._checks: dict[PartitionId, dict[RangeCheck, int]] = {}
         """The range checks, each with the size of the records that it covers."""
         self.totals = _RangeTotals()
+        self.keys: dict[bytes, None] = {}
+        """The keys that were found in the ranges."""
 
     def __bool__(self) -> bool:
         return bool(self._checks)
@@ -106,11 +108,6 @@ class RangeReads:
     def covers(self, key: bytes) -> bool:
         """Returns whether `key` lies in a range that was read."""
         return any(each.start <= key < each.end for of in self._checks.values() for each in of)
-
-    def has_keys_between(self, start: bytes, end: bytes) -> bool:
-        """Returns whether a page with keys was read in a range that overlaps start ≤ key < end."""
-        checks = [each for of in self._checks.values() for each in of if each.count]
-        return any(start < each.end and each.start < end for each in checks)
 
     def add(self, pages: Sequence[RangePage]) -> None:
         """Adds the range checks of `pages`, or raises InvalidArgument if they exceed a limit."""
@@ -120,6 +117,7 @@ class RangeReads:
             if check not in self._checks.get(partition, ()):
                 totals.add(partition, check.count, size)
         self.totals = totals
+        self.keys.update(dict.fromkeys([key for each in pages for key in each.records]))
         for (partition, check), size in added.items():
             self._checks.setdefault(partition, {})[check] = size
 

@@ -30,7 +30,9 @@ async def unlock(client: AsyncClient, key: bytes, holder: bytes) -> Response:
     """Ends the lock of `holder`. Terraform's `force-unlock` names none, and ends any lock."""
     name, own_id = key + _LOCK_SUFFIX, _required_id(holder) if holder else None
     while (found := await client.get_record(name)) is not None:
-        if own_id not in (None, _id_in(found.value)):
+        if (held_by := _id_in(found.value)) is None:
+            raise ConditionFailed("the key with the suffix .lock holds other data than a lock")
+        if own_id not in (None, held_by):
             return _locked_by(found.value)
         if await client.transaction([_is_unchanged(name, found)], [Delete(name)]):
             break

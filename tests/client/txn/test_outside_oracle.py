@@ -5,6 +5,7 @@ conflict, and what the keys hold afterwards.
 """
 
 from collections import deque
+from itertools import product
 from random import Random
 from types import MappingProxyType
 
@@ -21,7 +22,7 @@ RANGES = {"a": ["a"], "b1": ["b1", "b2"], "b2": ["b1", "b2"]}
 CLIENT_READS = ("get", "exists", "get_many", "scan", "begin scan", "finish scan")
 CLIENT_WRITES = ("put", "put_many", "transaction", "update", "increment", "delete", "delete_many")
 CLIENT_TOUCHES = ("touch", "apply touch")
-CLIENT_RANGE_DELETES = ("delete_range", "nested delete_range")
+CLIENT_RANGE_DELETES = ("delete_range", "nested delete_range", "delete by pattern")
 TXN_READS = ("txn.get", "txn.scan", "txn.expect")
 TXN_REPLACEMENTS = ("txn.put", "txn.delete", "txn.delete_range")
 TXN_CHANGES = ("txn.increment", "txn.append", "txn.touch")
@@ -63,6 +64,8 @@ async def take_step(kv, txn, call, key, scans):
             await kv.apply(Touch(key, 600))
         case "delete_range":
             await kv.delete_range(prefix=prefix)
+        case "delete by pattern":
+            await kv.delete_range(match=f"*{key}")
         case "nested delete_range":
             async with kv.begin() as nested:
                 nested.delete_range(prefix=prefix)
@@ -116,7 +119,7 @@ class Model:
 
     def refuses(self, call, key):
         if call in CLIENT_RANGE_DELETES:
-            return any(self.stored[each] for each in self.validated.intersection(RANGES[key]))
+            return any(map(self.stored.get, self.validated.intersection(keys_of(call, key))))
         return call in (*CLIENT_WRITES, *CLIENT_TOUCHES) and key in self.validated
 
     def step(self, call, key):
@@ -228,4 +231,26 @@ def test_each_read_meets_each_write_through_the_client_and_through_txn(backgroun
     functions += [[write, "get", "rival", "txn.put"] for write in (*between, *TXN_REPLACEMENTS)]
     functions += [["scan", "rival", touch, "txn.put"] for touch in CLIENT_TOUCHES]
     stored = dict.fromkeys(KEYS, 3)
-    check(background, kind, [(stored, [(call, "b1") for call in each]) for each in functions])
+    cases = [(stored, [(call, "b1") for call in each]) for each in functions]
+    # The delete of other keys changes nothing for this one.
+    for read, other in product(("get", "txn.get"), ("delete", "delete by pattern")):
+        cases.append((stored, [(read, "b1"), (other, "b2"), ("rival", "b1"), ("txn.put", "b1")]))
+    cases.append((stored | {"b2": None}, [("txn.scan", "b1"), ("delete by pattern", "b2")]))
+    check(background, kind, cases)
+
+
+async def test_a_scan_keeps_guarding_after_any_number_of_range_deletes(kv, monkeypatch):
+    async def function(txn):
+        async for key, value in kv.scan(prefix="{t}row/"):
+            await kv.delete_range(prefix=b"{t}cache/" + key)
+            if key == b"{t}row/9":
+                seen.append(value)
+                if len(seen) == 1:
+                    await another_client(kv).increment(key, 100)
+                txn.put(key, str(int(value) + 1))
+
+    seen = []
+    monkeypatch.setattr("kvstore.client.txn.outside_calls._RANGES_MAX", 2)
+    await kv.put_many({f"{{t}}row/{number}": "0" for number in range(10)})
+    await kv.run(function)
+    assert await kv.get("{t}row/9") == b"101"

@@ -308,3 +308,16 @@ async def test_many_ended_subscriptions_are_removed_while_others_come_and_go(
     await asyncio.sleep(100 * kv.latency_s)
     assert await far("PUBSUB CHANNELS gone*") == []
     assert requests.cancel()
+
+
+@pytest.mark.parametrize(
+    ("end", "reply"), [("UNSUBSCRIBE", [b"unsubscribe", b"news", 0]), ("RESET", "RESET")]
+)
+async def test_a_subscriber_can_leave_during_an_outage(peer, kv, monkeypatch, end, reply):
+    async def never(*_arguments, **_options):
+        await asyncio.Event().wait()
+
+    await peer("SUBSCRIBE news")
+    monkeypatch.setattr(kv, "round_trip", never)
+    async with asyncio.timeout(3):
+        assert await peer(end) == reply

@@ -49,7 +49,7 @@ class OwnCounts:
         """The value that was last stored, or None without a lease."""
         self._is_in_doubt = False
         """Whether the cluster may hold other counts than were last stored."""
-        self._is_stuck = False
+        self.is_stuck = False
         """Whether the last write has failed, or was not allowed."""
         self._is_due = asyncio.Event()
         self._write_end: asyncio.Future[KVStoreError | None] = asyncio.Future()
@@ -63,7 +63,7 @@ class OwnCounts:
             self._counts[topic] = count
         self._changes += 1
         self._unsaved.setdefault(topic, self._changes)
-        if self._is_stuck and len(self._unsaved) > 2 * len(self._counts) + BATCH_TOPICS:
+        if self.is_stuck and len(self._unsaved) > 2 * len(self._counts) + BATCH_TOPICS:
             self._forget_ended_topics()
         self._is_due.set()
 
@@ -112,7 +112,7 @@ class OwnCounts:
                     await self._write()
             except KVStoreError as error:
                 problem = error
-            self._is_stuck = problem is not None or not self.stored.may_write
+            self.is_stuck = problem is not None or not self.stored.may_write
             self._write_end.set_result(problem)
             self._write_end = asyncio.Future()
             pause_s = self._pause_after(problem)

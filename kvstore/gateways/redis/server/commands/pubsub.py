@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -44,6 +46,7 @@ class _Kind(NamedTuple):
         return PushMessage([self.letter + verb, name, count])
 
 
+_LEAVING_S: Final = 2.0
 _KINDS: Final = _Kind(b""), _Kind(b"p"), _Kind(b"s", SHARD)
 
 
@@ -74,13 +77,22 @@ async def _subscribe(kind: _Kind, session: RedisSession, names: list[bytes]) -> 
 
 async def _wait_until_counted(session: RedisSession, topics: list[bytes]) -> None:
     """Waits through outages. If writes are refused, other gateways learn the counts later."""
-    while topics:
+    while True:
         try:
             await session.user.subscriptions.counts.wait_stored(topics)
             return
         except KVStoreError as problem:
             if not await session.waits_out(problem):
                 return
+
+
+async def _wait_until_uncounted(session: RedisSession, topics: list[bytes]) -> None:
+    """Waits through an election, but not through an outage, in which a client must still be able to
+    leave. Other gateways then learn the counts later."""
+    if topics and not session.user.subscriptions.counts.is_stuck:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LEAVING_S):
+                await _wait_until_counted(session, topics)
 
 
 async def _unsubscribe(kind: _Kind, session: RedisSession, names: list[bytes]) -> Reply:
@@ -92,7 +104,7 @@ async def _unsubscribe(kind: _Kind, session: RedisSession, names: list[bytes]) -
             session.user.subscriptions.remove(session, stored, is_pattern=kind.is_pattern)
             ended.append(topic_of(stored, is_pattern=kind.is_pattern))
         confirmations.append(kind.confirmation(session, b"unsubscribe", name))
-    await _wait_until_counted(session, ended)
+    await _wait_until_uncounted(session, ended)
     return _send_confirmations(
         session, confirmations or [kind.confirmation(session, b"unsubscribe", None)]
     )
@@ -106,7 +118,7 @@ async def end_subscriptions(session: RedisSession) -> None:
         for stored in kind.subscribed(session)
     ]
     session.unsubscribe_all()
-    await _wait_until_counted(session, topics)
+    await _wait_until_uncounted(session, topics)
 
 
 def _send_confirmations(session: RedisSession, confirmations: list[PushMessage]) -> Reply:
