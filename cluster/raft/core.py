@@ -4,7 +4,7 @@ The algorithm follows Ongaro, "Consensus: Bridging Theory and Practice" (2014), 
 check-quorum (9.6, 6.2) always on. The host calls the core, which never calls back. After any call
 the host may check `has_ready`, take a `Ready` (a *bundle* of work) from `ready()`, and do that
 work. The host reports persisted and applied entries later, while further bundles are already in
-progress.
+progress. Unless the core `needs_bundle`, the host may call `take_committed` instead of `ready()`.
 
 Roles and their transitions are in role/transitions.py.
 
@@ -30,6 +30,7 @@ from kvstore.cluster.raft.log import RaftLog
 from kvstore.cluster.raft.messages import (
     AppendRequest,
     AppendResponse,
+    Entry,
     HeartbeatRequest,
     HeartbeatResponse,
     Message,
@@ -334,10 +335,29 @@ class Raft:
     @property
     def has_ready(self) -> bool:
         """Whether `ready()` has work for the host. This is the most frequent call into the core."""
-        if self._state.has_ready or self._log.has_ready:
+        log = self._log
+        if self._state.reported_commit != log.commit:
             return True
-        leader = self._roles.leader
-        return leader is not None and leader.has_work
+        return (log.applying < log.commit and log.has_committed) or self.needs_bundle
+
+    @property
+    def needs_bundle(self) -> bool:
+        """Whether there is other work than committed entries, which `take_committed` gives too."""
+        state, log, leader = self._state, self._log, self._roles.leader
+        if state.messages or state.messages_after_persist or state.changed or log.unstable:
+            return True
+        return log.snapshot is not None or (leader is not None and leader.has_work)
+
+    def take_committed(self, with_committed: bool = True) -> tuple[Entry, ...]:
+        """Returns what `ready` would return as `committed`, without the cost of a bundle."""
+        state, leader = self._state, self._roles.leader
+        state.reported_commit = self._log.commit
+        if not with_committed:
+            return ()
+        committed = self._log.take_committed(state.config.committed_bytes_max)
+        if committed and leader is not None:
+            leader.release(committed)  # makes room for proposals under `uncommitted_bytes_max`
+        return committed
 
     def ready(self, now_us: int | None = None, with_committed: bool = True) -> Ready:
         """Returns all pending work as the next `Ready`. `now_us` is the current time, for leases.
@@ -352,13 +372,8 @@ class Raft:
         snapshot = log.take_snapshot(state.ready_number) if log.snapshot is not None else None
         entries = log.take_unstable(state.ready_number)
         hard_state, must_sync = state.take_hard_state()
-        bytes_max = state.config.committed_bytes_max
-        committed = log.take_committed(bytes_max) if with_committed else ()
-        read_states: tuple[ReadState, ...] = ()
-        if leader is not None:
-            read_states = leader.reads.take()
-            if committed:
-                leader.release(committed)  # makes room for proposals under `uncommitted_bytes_max`
+        committed = self.take_committed(with_committed)
+        read_states = () if leader is None else leader.reads.take()
         must_sync = must_sync or bool(entries) or snapshot is not None
         bundle = Ready(  # keywords would make this call much slower
             state.ready_number,

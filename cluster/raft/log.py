@@ -44,7 +44,6 @@ class RaftLog:
         "_installs",
         "_offset",
         "_storage",
-        "_unstable",
         "applied",
         "applying",
         "commit",
@@ -53,6 +52,7 @@ class RaftLog:
         "last_term",
         "persisted",
         "snapshot",
+        "unstable",
     )
 
     def __init__(
@@ -64,7 +64,7 @@ class RaftLog:
         if commit > last:
             raise InvariantViolation(f"commit index {commit} is beyond the last index {last}")
         self._storage = storage
-        self._unstable: list[Entry] = []
+        self.unstable: list[Entry] = []
         self._offset = last + 1
         """The index of the first unstable entry, or of the next entry if there is none."""
         self._in_flight: deque[list[int]] = deque()
@@ -98,7 +98,7 @@ class RaftLog:
         if index == self.last_index:
             return self.last_term
         if index >= self._offset:
-            return self._unstable[index - self._offset].term
+            return self.unstable[index - self._offset].term
         snapshot = self.snapshot
         if snapshot is not None:  # the host's storage still holds the old log
             if index != snapshot.index:
@@ -117,14 +117,14 @@ class RaftLog:
     def entries(self, low: int, bytes_max: int) -> tuple[Entry, ...]:
         """Returns the entries from `low` on that fit in `bytes_max` of payload, at least one."""
         if low >= self._offset:
-            return _limit_size(self._unstable, low - self._offset, bytes_max)
+            return _limit_size(self.unstable, low - self._offset, bytes_max)
         stored = self._storage.entries(Index(low), Index(self._offset), bytes_max)
-        if not self._unstable or stored[-1].index + 1 < self._offset:
+        if not self.unstable or stored[-1].index + 1 < self._offset:
             return tuple(stored)
         left = bytes_max - sum(len(entry.data) for entry in stored)
-        if len(self._unstable[0].data) > left:
+        if len(self.unstable[0].data) > left:
             return tuple(stored)
-        return (*stored, *_limit_size(self._unstable, 0, left))
+        return (*stored, *_limit_size(self.unstable, 0, left))
 
     def find_conflict_by_term(self, index: int, term: int, matched: int) -> int:
         """Returns the last index at which this log could match another log, which has `term` at
@@ -149,7 +149,7 @@ class RaftLog:
 
     def append(self, entry: Entry) -> None:
         """Appends one entry. Use `append_configuration` for membership entries."""
-        self._unstable.append(entry)
+        self.unstable.append(entry)
         self.last_index = entry.index
         self.last_term = entry.term
 
@@ -181,7 +181,7 @@ class RaftLog:
                 self._truncate(entries[0].index)
         if entries[0].index != self.last_index + 1:
             raise InvariantViolation(f"entry {entries[0].index} does not follow {self.last_index}")
-        self._unstable.extend(entries)
+        self.unstable.extend(entries)
         self.last_index = entries[-1].index
         self.last_term = entries[-1].term
         self.configurations.add_from_entries(entries)
@@ -194,9 +194,9 @@ class RaftLog:
             )
         keep = first - 1
         if first >= self._offset:
-            del self._unstable[first - self._offset :]
+            del self.unstable[first - self._offset :]
         else:
-            self._unstable.clear()
+            self.unstable.clear()
             self._offset = first
             self.persisted = Index(min(self.persisted, keep))
             for record in self._in_flight:
@@ -216,7 +216,7 @@ class RaftLog:
         self.persisted = min(self.persisted, self.commit)
         for record in self._in_flight:
             record[1] = min(record[1], self.commit)
-        self._unstable.clear()
+        self.unstable.clear()
         self._offset = snapshot.index + 1
         self.snapshot = snapshot
         self.last_index = self.commit = self.applying = snapshot.index
@@ -233,13 +233,6 @@ class RaftLog:
     def has_committed(self) -> bool:
         """Whether there are committed entries to pass to the host."""
         return self.applying < self.commit and self.applying < self.persisted
-
-    @property
-    def has_ready(self) -> bool:
-        """Whether there are unstable entries, committed entries or a snapshot for the host."""
-        if self._unstable or self.snapshot is not None:
-            return True
-        return self.has_committed
 
     @property
     def is_installing(self) -> bool:
@@ -264,10 +257,10 @@ class RaftLog:
 
         `number` identifies the `Ready` that passes these entries to the host.
         """
-        if not self._unstable:
+        if not self.unstable:
             return ()
-        entries = tuple(self._unstable)
-        self._unstable.clear()
+        entries = tuple(self.unstable)
+        self.unstable.clear()
         self._offset = self.last_index + 1
         self._in_flight.append([number, self.last_index])
         return entries

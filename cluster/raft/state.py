@@ -78,7 +78,6 @@ class ReplicaState:
 
     __slots__ = (
         "_hard_state_number",
-        "_reported_commit",
         "changed",
         "config",
         "configuration",
@@ -92,6 +91,7 @@ class ReplicaState:
         "quiet",
         "ready_number",
         "replica",
+        "reported_commit",
         "role",
         "term",
         "timer",
@@ -140,7 +140,7 @@ class ReplicaState:
         self._hard_state_number = 0
         """The number of the `Ready` that carries, or will carry, the last change of
         term or vote."""
-        self._reported_commit = hard_state.commit
+        self.reported_commit = hard_state.commit
 
     @property
     def has_vote(self) -> bool:
@@ -176,6 +176,7 @@ class ReplicaState:
         self.term = term
         self.vote = vote
         self._hard_state_number = self.ready_number + 1
+        self.changed = True
 
     def set_leader(self, role: Role, leader: MemberId | None) -> None:
         """Sets the role and leader, which the next `Ready` reports to the host."""
@@ -204,22 +205,12 @@ class ReplicaState:
         else:
             self.messages.append(message)
 
-    @property
-    def has_ready(self) -> bool:
-        """Whether there are messages to send, or the term, vote, commit index, role or leader has
-        changed since the last `Ready`."""
-        if self.messages or self.messages_after_persist or self.changed:
-            return True
-        return (
-            self._reported_commit != self.log.commit or self._hard_state_number > self.ready_number
-        )
-
     def take_hard_state(self) -> tuple[HardState | None, bool]:
         """Returns the hard state for the `Ready` being assembled (None if unchanged since the
         last), and whether it must be synced."""
         commit = self.log.commit
         must_sync = self._hard_state_number == self.ready_number
-        if not must_sync and self._reported_commit == commit:
+        if not must_sync and self.reported_commit == commit:
             return None, False
-        self._reported_commit = commit
+        self.reported_commit = commit
         return HardState(self.term, self.vote, commit), must_sync

@@ -115,15 +115,34 @@ class Rounds(HostPart):
         self._outbox.send_to_all()
 
     def _process_ready(self, replica: Replica, now_us: int | None) -> None:
-        """Fetches the pending output (`Ready`) of the Raft core of `replica`, and queues its
-        entries to be persisted or applied and its messages to be sent.
+        """Does the pending work of the Raft core of `replica`."""
+        group, core, applies = replica.group, replica.core, self.applies
+        may_apply = not applies.has_backlog(group)
+        if core.needs_bundle:
+            committed = self._process_bundle(replica, now_us, may_apply)
+        else:
+            committed = core.take_committed(may_apply)
+        if committed:
+            applies.add(group, committed)
+            if self._traces is not None:
+                self._traces.on_committed(group, committed)
+        # Committed entries may be left for later. But while the group's backlog waits for the disk,
+        # no round could take them, and the loop would spin.
+        if core.has_ready and not applies.has_backlog_at_disk(group):
+            self._scheduler.mark_dirty(replica)
+
+    def _process_bundle(
+        self, replica: Replica, now_us: int | None, may_apply: bool
+    ) -> tuple[Entry, ...]:
+        """Takes a `Ready` from the core of `replica`, and queues its entries to be persisted and
+        its messages to be sent. Returns its committed entries.
 
         Enforces invariant L1 of docs/internals/protocols.md.
         """
-        group, core = replica.group, replica.core
+        group = replica.group
         if replica.is_newly_elected:
             self.parts.expirer.on_elected(replica)
-        ready = core.ready(now_us, not self.applies.has_backlog(group))
+        ready = replica.core.ready(now_us, may_apply)
         in_doubt = replica.on_ready(ready)
         if in_doubt:
             self.proposer.await_outcome(in_doubt)
@@ -143,14 +162,7 @@ class Rounds(HostPart):
         settled = self.pipeline.add(group, ready)
         if settled is not None:  # there is nothing to write, and no earlier write to wait for
             self._complete_ready(replica, settled)
-        if ready.committed:
-            self.applies.add(group, ready.committed)
-            if self._traces is not None:
-                self._traces.on_committed(group, ready.committed)
-        # A `Ready` may leave committed entries for the next one. But while the group's backlog
-        # waits for the disk, no round could take them, and the loop would spin.
-        if core.has_ready and not self.applies.has_backlog_at_disk(group):
-            self._scheduler.mark_dirty(replica)
+        return ready.committed
 
     def _send(self, replica: Replica, messages: Sequence[Message]) -> None:
         for message in messages:

@@ -252,6 +252,19 @@ def test_a_commit_index_alone_need_not_be_synced() -> None:
     assert must_persist(bundle)
 
 
+def test_committed_entries_need_no_bundle() -> None:
+    solo = Solo()
+    solo.lead(caught_up=[TWO])
+    index = solo.raft.propose(b"data")
+    assert solo.raft.needs_bundle
+    solo.settle()
+    solo.raft.step(solo.accepts(index))
+    assert (solo.raft.has_ready, solo.raft.needs_bundle) == (True, False)
+    assert (solo.raft.take_committed(with_committed=False), solo.raft.has_ready) == ((), True)
+    assert [each.data for each in solo.raft.take_committed()] == [b"data"]
+    assert not solo.raft.has_ready
+
+
 def test_an_unchanged_hard_state_is_not_handed_out_again() -> None:
     solo = Solo()
     solo.lead(caught_up=(TWO,))

@@ -213,7 +213,7 @@ class LogTwin(RuleBasedStateMachine):
         )
         assert log.persisted == twin.persisted
         assert log.is_installing is twin.is_installing
-        assert bool(log._unstable) is bool(twin.new)
+        assert bool(log.unstable) is bool(twin.new)
         assert log.has_committed is bool(twin.ready_to_apply())
         assert log.configurations.current == twin.group(last)
         if not twin.is_installing:
