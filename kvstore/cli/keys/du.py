@@ -6,7 +6,7 @@ import sys
 from argparse import Namespace
 from typing import TYPE_CHECKING, Final
 
-from kvstore.cli.keys.ranges import warn_if_glob_prefix
+from kvstore.cli.keys.ranges import hint_if_none_found
 from kvstore.cli.options import Options, Output, as_record, keep_spaces, write_rows
 from kvstore.cli.parser import Parser, argument_bytes, integer
 from kvstore.cli.progress import progress
@@ -67,7 +67,7 @@ def _du(options: Options, args: Namespace) -> None:
         _write_lines(found)
     if found.is_partial:
         print_message("these figures cover only the keys that you may read")
-    warn_if_glob_prefix(args, found.total.keys)
+    hint_if_none_found(args, found.total.keys)
 
 
 def _record(found: Sizes) -> dict[str, object]:

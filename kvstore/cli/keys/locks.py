@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from itertools import batched
 from typing import TYPE_CHECKING, Final
 
-from kvstore.cli.keys.ranges import TABLE_ROWS, warn_if_glob_prefix
+from kvstore.cli.keys.ranges import TABLE_ROWS, hint_if_none_found
 from kvstore.cli.options import Options, Output, as_record, keep_spaces, write_rows
 from kvstore.cli.parser import Parser
 from kvstore.cli.progress import progress
@@ -64,7 +64,7 @@ def _locks(options: Options, args: Namespace) -> None:
         write_locks(output, found)
     if not found and sys.stdout.isatty():
         print_message("no lock with this prefix is held" if args.prefix else "no lock is held")
-    warn_if_glob_prefix(args, len(found), "lock")
+    hint_if_none_found(args, len(found), "lock")
 
 
 def lock_to_json(lock: HeldLock) -> dict[str, object]:

@@ -161,8 +161,8 @@ def _narrowed(whole: ScanRange, client_prefix: bytes, prefix: object, match: obj
     glob = parse_glob(text)
     if not glob.allows_prefix(optional_bytes("prefix", prefix) or b""):
         raise InvalidArgument(
-            f"no key with the prefix {prefix!r} can match {match!r}: a pattern describes the whole"
-            " key, so begin it with the prefix or with *"
+            "no key with this prefix can match the pattern, which describes the whole key: begin"
+            " the pattern with the prefix, or with *"
         )
     # A name of a level may be shorter than the literal, or stand for longer keys.
     is_name, is_prefix = (False, False) if whole.separator else (glob.is_name, glob.is_prefix)

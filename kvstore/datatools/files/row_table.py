@@ -220,6 +220,8 @@ def _header_advice(header: Row, names: list[str], mapper: RowMapper) -> str:
         return ""  # the line is certainly a header
     if header.cells[0].startswith("#"):
         return f"; {COMMENT_HINT}"
+    if template := mapper.template_option(names):
+        return f"; put the names of fields in braces: {template}"
     options = mapper.options_without_header
     advice = f"; give {options} if this line holds data, or delete it if it is a title"
     if len(names) == 1:

@@ -60,4 +60,6 @@ def zstd_writer(file: BinaryIO) -> ZstdFile:
         ) from None
     # Without a checksum, a damaged file could give other rows.
     options: dict[int, int] = {zstd.CompressionParameter.checksum_flag: 1}
-    return zstd.ZstdFile(file, "wb", options=options)
+    stream = zstd.ZstdFile(file, "wb", options=options)
+    stream.write(b"")  # or a file without rows would have no frame, and be invalid
+    return stream

@@ -64,6 +64,8 @@ CASES = [
     case(MARKDOWN % r"\*1", "", "--escapes", rows={"a": "*1"}),
     case(MARKDOWN % r"\*1", "", "--no-escapes", rows={"a": r"\*1"}),
     case(PSQL % r"C:\r", "", "--no-escapes", rows={"a": r"C:\r"}),
+    # Templates
+    case("a,b,value\nx,y,1\n", "--key a,b --value value", "--key '{a}/{b}'", rows={"x/y": "1"}),
     # Quotes
     case('key|value\na|"1"\n', "", "--no-quotes", rows={"a": '"1"'}),
     case('key|value\na|"1"\n', "", "--quotes"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import lzma
 import time
@@ -15,6 +16,7 @@ from kvstore.datatools.files.input_file import InputFile
 from kvstore.datatools.files.row_layout import COLUMNS_MAX, DumpFormat, FileLayout
 from kvstore.datatools.files.row_reader import read_rows
 from kvstore.datatools.files.row_writer import row_writer
+from kvstore.datatools.files.zstandard import zstd_writer
 from kvstore.errors import ConfigurationError
 from tests.cli import fuzz
 from tests.cli.files.rows import read, refusal, round_trip
@@ -85,6 +87,12 @@ def test_xz_may_have_several_streams_but_not_a_huge_dictionary(tmp_path: Path) -
     greedy[16] = 40  # the size of the dictionary, in the header of the first block: 4 GiB
     greedy[20:24] = zlib.crc32(greedy[12:20]).to_bytes(4, "little")
     assert "Memory usage limit" in refusal(tmp_path / "a.xz", bytes(greedy))
+
+
+def test_a_zstd_file_without_rows_has_a_frame() -> None:
+    file = io.BytesIO()
+    zstd_writer(file).close()
+    assert file.getvalue().startswith(b"\x28\xb5\x2f\xfd")
 
 
 def test_zstd_may_not_have_a_huge_window(tmp_path: Path) -> None:

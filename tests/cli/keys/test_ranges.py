@@ -153,3 +153,23 @@ def test_only_a_terminal_gets_long_values_cut(at_cluster, filled, monkeypatch, o
     assert ("é… (2,001 bytes)" in shown.out.decode(), "1 long value cut" in shown.err) == (
         is_cut,
     ) * 2
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        (["delete-range", "--prefix", "a/", "--match", "*1", "--match", "*2"], "given twice"),
+        (["delete-range", "--prefix", "a/", "--match", "a/[!1]"], "[^ to negate"),
+        (["delete-range", "--prefix", "a/", "*/log"], "write --match '*/log'"),
+        (["count", "--match", "README.md", "LICENSE"], "the pattern in quotes"),
+    ],
+)
+def test_a_habit_that_would_select_other_keys_is_refused(command, words, advice):
+    assert advice in error_line(command(*words))
+
+
+@pytest.mark.parametrize("line", ["scan", "count", "export -"])
+def test_a_pattern_that_is_no_glob_and_finds_nothing_gets_a_hint(at_cluster, line):
+    for pattern in ("none/.*/state", r"^none/\d+$", "none/{a,b}/*", "none/%", "none/"):
+        assert "is a glob" in at_cluster(*line.split(), "--match", pattern).err
+    assert "is a glob" not in at_cluster(*line.split(), "--match", r"none/{t}/[\!]*").err
