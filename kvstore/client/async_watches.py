@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from typing import Literal, overload
 
 from kvstore.client.async_reader import AsyncReader
 from kvstore.client.values import V
+from kvstore.client.watch.key_history import have_changed
 from kvstore.client.watch.live import LIVE_BYTES_MAX, AsyncLive
 from kvstore.client.watch.wait_for import Until, wait_until
 from kvstore.client.watch.watch import AsyncWatch, make_watch, parse_watch_arguments
@@ -128,3 +130,7 @@ class AsyncWatches(AsyncReader[V]):
         `timeout_s`, which defaults to the client's timeout. `decode` converts the record's value.
         """
         return await wait_until(self, key, until, revision, timeout_s)
+
+    async def _have_changed(self, keys: Collection[bytes], revisions: Mapping[int, int]) -> bool:
+        """Implements `gateway_hooks.have_changed`."""
+        return await have_changed(self._core, keys, revisions)

@@ -27,6 +27,7 @@ from kvstore.client.watch.inbox import WatchInbox, WatchPosition
 from kvstore.client.watch.initial_scan import InitialScan
 from kvstore.client.watch.poll import check_not_rolled_back
 from kvstore.client.watch.subscribers import PartitionProgress
+from kvstore.codec.key_ranges import KeyRange
 from kvstore.codec.tokens import WatchCursor
 from kvstore.errors import DeadlineExceeded, HistoryGone, InvalidArgument
 
@@ -46,6 +47,8 @@ class WatchOptions:
     keys_only: bool
     timeout_s: float | None
     """The timeout for starting the watch."""
+    ranges: Sequence[KeyRange] = ()
+    """If any, the only parts of the key range whose changes are wanted."""
 
     @property
     def is_from_cursor(self) -> bool:
@@ -69,8 +72,6 @@ class WatchRun:
         self._options = options
         self._since = options.since
         self._subscription: FeedSubscription | None = None
-        self._resumed_at: Mapping[int, int] = {}
-        """The revisions of the partitions when the watch resumed from a cursor."""
         self._has_begun: Future[None] = self.loop.create_future()
         self.lost_partitions: Sequence[int] = ()
         """The partitions that a watch which `is_resuming` does not wait for. Set before it runs."""
@@ -108,16 +109,15 @@ class WatchRun:
         since = self._since
         return not self._has_begun.done() and bool(since.revisions) and since.covered is None
 
-    async def catch_up(self, *, with_start: bool = False) -> None:
+    async def catch_up(self, wanted: Mapping[int, int] | None = None) -> None:
         """Waits until the reader has taken all acknowledged changes. Only a majority can tell how
         far that is, because a node that is cut off goes on answering polls for a while.
 
-        `with_start` waits only for the changes from before the watch has resumed from a cursor.
+        With `wanted`, waits only for the changes up to those revisions.
         """
         dispatcher, deadline_s = await self._core.begin(self._options.timeout_s)
-        feeds = feeds_of(self._core, dispatcher)
-        wanted = self._resumed_at
-        if not with_start:
+        if wanted is None:
+            feeds = feeds_of(self._core, dispatcher)
             wanted = await feeds.current_revisions(self.position.revisions, deadline_s)
         pause_s = CATCH_UP_S
         while any(at < wanted[each] for each, at in self.position.revisions.items()):
@@ -179,8 +179,7 @@ class WatchRun:
         if options.is_from_cursor:
             asked = [each for each in partitions if each not in lost]
             positions = {each: at for each, at in since.revisions.items() if each not in lost}
-            self._resumed_at = await feeds.current_revisions(asked, deadline_s)
-            check_not_rolled_back(positions, self._resumed_at)
+            check_not_rolled_back(positions, await feeds.current_revisions(asked, deadline_s))
         if not since.revisions:
             is_snapshot = since.covered is not None
             subscribe = partial(self._probe if is_snapshot else self._subscribe, feed)
@@ -207,9 +206,9 @@ class WatchRun:
         if not self._has_begun.done():
             self.inbox.clear()  # drop the events of a failed attempt: a gap follows them
         self.inbox.put_position(WatchPosition(dict(positions)))
-        keys = (self._since.start, self._since.end)
+        ranges = self._options.ranges or [(self._since.start, self._since.end)]
         subscription = feed.subscribe(
-            [keys], positions, self._deliver, self._fail, events_only=True
+            ranges, positions, self._deliver, self._fail, events_only=True
         )
         self._subscription = subscription
         self.inbox.on_space = subscription.resume

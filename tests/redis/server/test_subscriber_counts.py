@@ -321,3 +321,30 @@ async def test_a_subscriber_can_leave_during_an_outage(peer, kv, monkeypatch, en
     monkeypatch.setattr(kv, "round_trip", never)
     async with asyncio.timeout(3):
         assert await peer(end) == reply
+
+
+@pytest.mark.parametrize("seed", range(10))
+async def test_a_pipeline_of_subscriptions_replies_and_counts_like_single_commands(
+    gateway: RedisGateway, far: Peer, seed: int
+) -> None:
+    random, lines = Random(seed), []
+    for _ in range(8):
+        verb = random.choice(["", "P", "S"]) + random.choice(["SUBSCRIBE", "UNSUBSCRIBE"])
+        for _ in range(random.randint(1, 5)):
+            names = random.choices(["a", "b", "c", "x" * 5000], [4, 4, 4, 1], k=random.randrange(3))
+            lines.append(" ".join([verb, *names]))
+    results = []
+    for pause_s in 1, None:
+        subscriber = Peer(gateway)
+        for line in lines:
+            subscriber.send(line)
+            if pause_s:
+                await asyncio.sleep(pause_s)
+        subscriber.send("ECHO end")
+        replies = [await subscriber.replies.get()]
+        while replies[-1] != b"end" and "'echo'" not in str(replies[-1]):
+            replies.append(await subscriber.replies.get())
+        questions = "NUMSUB a b c", "SHARDNUMSUB a b c", "NUMPAT"
+        results.append((replies, [await far(f"PUBSUB {each}") for each in questions]))
+        await subscriber("RESET")
+    assert results[0] == results[1]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from kvstore.client.admin.following.increments import Increments
@@ -161,3 +163,23 @@ def test_exec_checks_the_absent_keys_of_any_number_of_watch_commands(stage):
     other.ask("SET lock 1")
     other.ask("DEL lock")
     assert watcher.ask("MULTI", "INCR balance", "EXEC") is None
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_exec_fails_if_and_only_if_an_absent_key_has_existed_since_its_watch(seed):
+    random = Random(seed)
+    with a_stage_for_gateways(seed, partitions=3, history_s=2) as stage:
+        watcher, other = Gateway(stage), Gateway(stage)
+        for _ in range(12):
+            watched, has_changed = set(), False
+            for _ in range(random.randint(1, 3)):
+                watched |= (keys := set(random.sample("abcdefgh", 2)))
+                watcher.ask("WATCH " + " ".join(sorted(keys)))
+                for key in random.sample("abcdefgh", random.randrange(2)):
+                    other.ask(f"SET {key} 1")
+                    other.ask(f"DEL {key}")
+                    has_changed |= key in watched
+            assert (watcher.ask("MULTI", "INCR n", "EXEC") is None) == has_changed
+            stage.wait(random.choice([0, 0, 0.2, 3]))
+            other.ask(*(f"INCR {key}x" for key in "abcdefgh"))
+            stage.wait(random.choice([0, 0, 0, 1]))  # a history that nobody has asked for ends

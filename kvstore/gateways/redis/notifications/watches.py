@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from kvstore import AsyncClient, AsyncWatch, Change, ChangeKind, KVStoreError
+from kvstore.client import gateway_hooks
 from kvstore.gateways.redis.core.layout import KeyLayout
 
 _CATCH_UP_S: Final = 0.005
@@ -31,16 +32,19 @@ class WatchGroup:
         on_lost: Callable[[bytes, KVStoreError], None],
         *,
         has_messages: bool,
+        ignored: bytes = b"",
     ) -> None:
         """`on_lost` takes a prefix whose watch has failed. The next `follow` starts it again.
 
         With `has_messages`, changes have values, and those of one partition are delivered in the
-        order of their commits, whatever their prefixes.
+        order of their commits, whatever their prefixes. The nodes do not send the changes under
+        the longer prefix `ignored`.
         """
         self._client = client
         self._on_change = on_change
         self._on_lost = on_lost
         self._has_messages = has_messages
+        self._ignored = ignored
         self._followers: dict[bytes, asyncio.Task[None]] = {}
         self._starts: dict[bytes, asyncio.Future[KVStoreError | None]] = {}
         """Each completes when its watch runs, or with the reason why the watch has not started."""
@@ -84,7 +88,10 @@ class WatchGroup:
 
     async def _run(self, prefix: bytes) -> None:
         try:
-            async with self._client.watch(prefix=prefix, keys_only=not self._has_messages) as watch:
+            watch = self._client.watch(prefix=prefix, keys_only=not self._has_messages)
+            if self._ignored.startswith(prefix):
+                gateway_hooks.leave_out(watch, self._ignored)
+            async with watch:
                 self._starts[prefix].set_result(None)
                 self._running.append(watch)
                 try:

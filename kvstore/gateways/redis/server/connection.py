@@ -16,6 +16,7 @@ from kvstore.gateways.redis.core.replies import NULL_ARRAY, PushMessage, RedisEr
 from kvstore.gateways.redis.server import limits
 from kvstore.gateways.redis.server.commands.tracking import begin_request
 from kvstore.gateways.redis.server.execution import (
+    can_join_subscriptions,
     can_share_transaction,
     pipeline_weight,
     run_command,
@@ -281,7 +282,9 @@ class RedisConnection(asyncio.Protocol):
         if is_stopping and self._is_pop(request):
             await self._wait_until_closed()
             return [], []
-        calls = self._batch_pipelined(request) if self._parser and not is_stopping else [request]
+        unparsed = len(self._parser)
+        position = self.received_bytes - unparsed
+        calls = self._batch_pipelined(request) if unparsed and not is_stopping else [request]
         for call in calls:
             statistics.calls[call.command.name] += 1
             if call.command.name in _SCRIPT_CALLS:
@@ -291,7 +294,7 @@ class RedisConnection(asyncio.Protocol):
                 self._shared.pops.begin()
         session.last_command = calls[-1].command.name
         session.active_s = time.monotonic()
-        replies = await self._run_calls(calls)
+        replies = await self._run_calls(calls, position)
         if session.is_popping:
             session.is_popping = False
             self._shared.pops.end(has_delivered=replies not in _NOTHING_POPPED)
@@ -332,8 +335,9 @@ class RedisConnection(asyncio.Protocol):
             await self._input
         session.is_closing = True
 
-    async def _run_calls(self, calls: list[CommandCall]) -> list[Reply]:
-        """Runs `calls` after the commands of other connections that they must not overtake."""
+    async def _run_calls(self, calls: list[CommandCall], position: int) -> list[Reply]:
+        """Runs `calls` after the commands of other connections that they must not overtake. The
+        first of them ends at `position` in the input."""
         session, shared = self._session, self._shared
         self._running_since_s, self._running = self._loop.time(), (calls, session.queued)
         if shared.orphans.by_name:
@@ -344,11 +348,11 @@ class RedisConnection(asyncio.Protocol):
             await shared.subscribes.wait()
         if session.tracker is not None or (session.login and session.login.tracking.table.prefixes):
             begin_request(session, calls)
+        if calls[0].command.name in _SUBSCRIBES:
+            with shared.subscribes.running(self, position):
+                return await run_pipelined(session, calls)
         if len(calls) > 1:
             return await run_pipelined(session, calls)
-        if calls[0].command.name in _SUBSCRIBES:
-            with shared.subscribes.running(self, self.received_bytes - len(self._parser)):
-                return [await run_command(session, calls[0])]
         return [await run_command(session, calls[0])]
 
     def _running_calls(self) -> list[CommandCall]:
@@ -380,7 +384,7 @@ class RedisConnection(asyncio.Protocol):
         """Returns `first` and the pipelined commands after it that can share its transaction."""
         session, calls, size = self._session, [first], self._parser.request_bytes
         if not can_share_transaction(session, first):
-            return calls
+            return self._batch_subscriptions(first)
         weight = pipeline_weight(session, first)
         while size < limits.SHARED_BYTES_MAX:
             request = self._next_request()
@@ -392,6 +396,22 @@ class RedisConnection(asyncio.Protocol):
                     continue
             self._deferred_request = request
             break
+        return calls
+
+    def _batch_subscriptions(self, first: CommandCall) -> list[CommandCall]:
+        """Returns `first` and the pipelined commands after it that can run as one with it."""
+        session, calls, size = self._session, [first], self._parser.request_bytes
+        if not can_join_subscriptions(session, first):
+            return calls
+        while size < limits.SHARED_BYTES_MAX and len(calls) < limits.PIPELINED_KEYS_MAX:
+            request = self._next_request()
+            if not isinstance(request, CommandCall) or not (
+                request.command is first.command and request.arguments
+            ):
+                self._deferred_request = request
+                break
+            calls.append(request)
+            size += self._parser.request_bytes
         return calls
 
     async def _send(self, calls: list[CommandCall], replies: list[Reply]) -> None:

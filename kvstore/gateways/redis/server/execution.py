@@ -54,6 +54,16 @@ def can_share_transaction(session: RedisSession, call: CommandCall) -> bool:
     )
 
 
+def can_join_subscriptions(session: RedisSession, call: CommandCall) -> bool:
+    """Returns whether `call` may run as one command with adjacent ones of the same name."""
+    return (
+        call.command.name in _SUBSCRIBING
+        and bool(call.arguments)
+        and session.queued is None
+        and not session.replies_to_skip
+    )
+
+
 def pipeline_weight(session: RedisSession, call: CommandCall) -> int:
     """Returns how much of `PIPELINED_KEYS_MAX` a command takes.
 
@@ -74,6 +84,8 @@ async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list
     """
     if len(calls) == 1:
         return [await run_command(session, calls[0])]
+    if calls[0].command.name in _SUBSCRIBING:
+        return await _run_joined(session, calls)
     work = JobRequest(
         calls,
         session.database,
@@ -94,6 +106,24 @@ async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list
         return await _run_parts(session, [[call] for call in calls])
     half = len(calls) // 2
     return await _run_parts(session, [calls[:half], calls[half:]])
+
+
+async def _run_joined(session: RedisSession, calls: list[CommandCall]) -> list[Reply]:
+    """Runs commands that subscribe, or unsubscribe, as one, so that they share their writes.
+
+    Each name gets the same confirmation either way. Returns the last reply, and sends the rest.
+    """
+    names = [name for call in calls for name in call.arguments]
+    reply = await run_command(session, CommandCall(calls[0].command, names))
+    if isinstance(reply, RedisError) and not isinstance(reply, GivenUp):
+        # Nothing has changed. Each reply must leave before the next command sends anything.
+        reply = await run_command(session, calls[0])
+        for call in calls[1:]:
+            if isinstance(reply, GivenUp) or session.has_given_up():
+                break
+            session.write(session.encode(reply))
+            reply = await run_command(session, call)
+    return [reply]
 
 
 async def _run_parts(session: RedisSession, parts: list[list[CommandCall]]) -> list[Reply]:

@@ -75,7 +75,9 @@ class Subscriptions:
         self._subscribing_count = 0
         self._setting = setting
         self._readable = set(setting.flags)
-        self._messages = WatchGroup(client, self._deliver, self._on_lost, has_messages=True)
+        self._messages = WatchGroup(
+            client, self._deliver, self._on_lost, has_messages=True, ignored=counts.stored.prefix
+        )
         self._expiries = WatchGroup(client, self._deliver_expiry, self._on_lost, has_messages=False)
         self._listening_count = 0
         """The channels, patterns and calls of `subscribing` that may match notifications."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvstore import Receipt
 from kvstore.gateways.redis.core.command import ALL_KEYS, NO_KEYS, CommandFlag, CommandGroup
 from kvstore.gateways.redis.core.replies import NULL_ARRAY, OK, RedisError, Reply
 from kvstore.gateways.redis.server.absent_keys import AbsentKeys
@@ -88,11 +89,12 @@ async def _watch(session: RedisSession, names: list[bytes]) -> Reply:
         raise RedisError(f"ERR a connection may watch {QUEUED_MAX} keys")
     store = session.user.store
     keys = [store.key(session.database, name) for name in names]
-    records = await store.client.get_many_records(keys)
+    receipts: list[Receipt] = []
+    records = await store.client.get_many_records(keys, receipts=receipts)
     if session.absent_keys is None or not session.watched:
         session.absent_keys = AbsentKeys(store)
     absent = [key for key in keys if key not in records and key not in session.watched]
-    await session.absent_keys.add(dict.fromkeys(absent))
+    await session.absent_keys.add(absent, receipts)
     for key in keys:
         session.watched.setdefault(key, records[key].mod_revision if key in records else 0)
     return OK
