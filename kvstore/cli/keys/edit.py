@@ -17,7 +17,8 @@ def add_edit(parser: Parser) -> None:
     fails.
 
     If the key has changed or expired meanwhile, nothing is written and the exit code is 6. Whenever
-    the command cannot store your text, it keeps the file, and prints the command that stores it.
+    the command cannot store your text, it keeps the file, and prints a put that stores it unless
+    the key changes first.
 
     examples:
       kvstore edit config/app

@@ -50,8 +50,12 @@ def run_edit(options: Options, args: Namespace) -> None:
                     f"the file is empty, so nothing was written; to store that: {put}"
                 )
             revision = options.run(partial(_store, original, text)) if text else original.revision
+        except ConditionFailed as conflict:
+            reported = original._replace(revision=conflict.revision)
+            _rescue(draft, reported, cluster, "to overwrite the key with it")
+            raise
         except BaseException:
-            _rescue(draft, original, cluster)
+            _rescue(draft, original, cluster, "to store it")
             raise
         draft.remove()
     result = {"key": original.key, "changed": text is not None, "revision": revision}
@@ -106,15 +110,13 @@ async def _store(original: _Original, text: bytes, client: AsyncClient) -> int:
         raise
 
 
-def _rescue(draft: Draft, original: _Original, cluster: str) -> None:
+def _rescue(draft: Draft, original: _Original, cluster: str, purpose: str) -> None:
     """Keeps the user's work and says where it is. Removes a draft that has none."""
     if text := draft.changed_text():
         draft.keep(text)
         file = path_argument(draft.path)
         put = _put_command(original, "--stdin", cluster)
-        print_message(
-            f"your text is in {file}; to store it, whatever the key holds: {put} < {file}"
-        )
+        print_message(f"your text is in {file}; {purpose}: {put} < {file}")
     elif text is None and draft.has_other_files():
         print_message(f"the editor has left files in {path_argument(draft.path.parent)}")
     else:
@@ -122,6 +124,8 @@ def _rescue(draft: Draft, original: _Original, cluster: str) -> None:
 
 
 def _put_command(original: _Original, source: str, cluster: str) -> str:
-    """Returns a put that keeps the key's TTL, or restores it if the key has expired."""
+    """Returns a put that fails if the key changes. It keeps the key's TTL, or restores it if the
+    key has expired."""
     options = "" if original.ttl_s is None else f" --ttl {max(1, math.ceil(original.ttl_s))}s"
+    options += f" --if-revision {original.revision}"
     return f"kvstore put {source} --keep-ttl{options}{cluster} -- {to_shell_word(original.key)}"

@@ -77,9 +77,10 @@ def read_only(cluster: LocalCluster, prefix: bytes) -> Iterator[None]:
         asyncio.run(call(lift_read_only))
 
 
-def paste(message: str, name: str) -> None:
-    """Runs the command `name` that ends a line of `message`, in a shell."""
+def paste(message: str, name: str, code: int = 0) -> None:
+    """Runs the command `name` that ends a line of `message`, in a shell. Expects `code`."""
     (line,) = (each for each in message.splitlines() if f": kvstore {name} " in each)
     typed = line[line.rindex(f": kvstore {name} ") + 2 :]
     script = f'kvstore() {{ "$0" -m kvstore "$@"; }}; {typed}'
-    subprocess.run(["bash", "-c", script, sys.executable], check=True, timeout=120)
+    finished = subprocess.run(["bash", "-c", script, sys.executable], check=False, timeout=120)
+    assert finished.returncode == code

@@ -187,3 +187,18 @@ def test_a_text_that_was_not_stored_is_kept_with_a_command_that_stores_it(
     paste(finished.err, "put")
     assert kv.get(KEY) == b"new"
     assert 800 < kv.ttl(KEY) <= 1000
+
+
+@pytest.mark.parametrize(
+    "script", [SAVE, f"{SAVE}; false", ': > "$1"'], ids=["conflict", "failing editor", "empty file"]
+)
+def test_a_printed_command_overwrites_no_change_that_was_not_reported(
+    kvstore, kv, editor, drafts, monkeypatch, script
+):
+    kv.put("k", "old")
+    editor(script)
+    after_editor(monkeypatch, lambda: kv.put("k", "theirs"))
+    finished = kvstore("edit", "k")
+    kv.put("k", "later")
+    paste(finished.err, "put", code=6)
+    assert kv.get("k") == b"later"
