@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import batched
 
 from kvstore import AsyncClient, Record
 from kvstore.datatools.bulk.pairs import Tally
 from kvstore.datatools.bulk.putter import Putter
 from kvstore.datatools.bulk.special_keys import KeyKind, kind_in_backup
-from kvstore.datatools.bulk.writer import in_batches
+from kvstore.datatools.bulk.writer import BATCH_KEYS, in_batches
 from kvstore.datatools.copying.redis_ids import move_collections
 from kvstore.datatools.copying.stage import Stage
 from kvstore.datatools.copying.target import keys_with, present_keys, require_writable
@@ -72,6 +73,9 @@ class Copier:
         """Puts the keys that were read. `advance` gets the number of those that are stored."""
         putter = Putter(advance)
         with label_errors("target"):
+            # By the keys of an earlier copy, a gateway's sweeper would delete the new pages.
+            for keys in batched(self._stage.sweeper_keys(), BATCH_KEYS, strict=False):
+                await target.delete_many(keys)
             for rows in self._stage.in_steps():
                 for batch in in_batches(rows):
                     await putter.put_all(target, batch)

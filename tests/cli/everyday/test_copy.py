@@ -125,6 +125,7 @@ def test_an_interrupted_copy_prints_the_command_that_finishes_it(
     kvstore, kv, monkeypatch, cause, code
 ):
     kv.put_many({f"-it's a/{number}": "v" for number in range(2100)})
+    kv.put("-it's a/unmatched", "v")
     put_all = Putter.put_all
 
     async def interrupt_second_batch(putter, client, rows):
@@ -139,6 +140,7 @@ def test_an_interrupted_copy_prints_the_command_that_finishes_it(
     ended = kvstore("copy", "--prefix=-it's a/", "--to-prefix", "$é b/", "--match", "*[0-9]")
     assert (ended.code, kv.count(prefix="$é b/")) == (code, 2048), ended.err
     paste(ended.err, "copy")
+    kv.delete("-it's a/unmatched")
     assert under(kv, "$é b/") == under(kv, "-it's a/")
 
 
@@ -249,3 +251,41 @@ def test_a_gateway_serves_its_copied_keys_whose_pages_stay_with_them(kvstore, kv
         client.rename("hash", "moved")
     merged = kvstore("copy", "--prefix", "last/0/", "--to-prefix", "b/3/", "--overwrite")
     assert "cannot be merged" in error_line(merged)
+
+
+@pytest.fixture(scope="module")
+def database(plain):
+    """The keys and values of a Redis database with large collections, without its prefix."""
+    with serving(plain, "filled/") as (_, port), redis.Redis(HOST, port) as client:
+        fill(client)
+    with Client(plain.endpoints, timeout_s=30) as client:
+        return under(client, "filled/0/")
+
+
+@pytest.mark.parametrize("target", ["empty", "an earlier copy", "a flushed copy"])
+def test_a_sweeper_of_the_target_may_run_after_any_batch(
+    kvstore, kv, database, monkeypatch, target
+):
+    kv.prefixed("a/0/").put_many(database)
+    assert kvstore(*A_TO_B).code == 0
+    expected, put_all = under(kv, "b/"), Putter.put_all
+    if target == "empty":
+        kv.delete_range(prefix="b/")
+    elif target == "a flushed copy":
+        kv.delete_many(f"b/0/{name}" for name in NAMES)
+
+    async def put_and_sweep(putter, client, rows):
+        await put_all(putter, client, rows)
+        await sweep(client, b"b/0/")
+
+    monkeypatch.setattr(Putter, "put_all", put_and_sweep)
+    assert kvstore(*A_TO_B, "--overwrite").code == 0
+    assert under(kv, "b/") == expected
+
+
+def test_a_pattern_selects_no_parts_of_other_collections(kvstore, kv, database, tmp_path):
+    kv.prefixed("a/0/").put_many({**database, b"user:1": b"v"})
+    assert kvstore(*A_TO_B, "--match", "*[0-9]").code == 0
+    assert list(under(kv, "b/")) == [b"0/user:1"]
+    assert kvstore("export", "--match", "a/*[0-9]", str(file := tmp_path / "a.jsonl")).code == 0
+    assert [json.loads(line)["key"] for line in file.read_text().splitlines()] == ["a/0/user:1"]
