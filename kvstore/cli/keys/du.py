@@ -108,7 +108,7 @@ def _write_tables(found: Sizes) -> None:
 
 
 def _name(child: PrefixSize, found: Sizes) -> str:
-    from kvstore.client.scan.redis_sizes import REDIS_PAGES  # noqa: PLC0415 - not for --help
+    from kvstore.client.scan.redis_pages import REDIS_PAGES  # noqa: PLC0415 - not for --help
 
     if child.prefix == found.total.prefix:
         return f"{to_cell(child.prefix)}(other-keys)"

@@ -13,14 +13,11 @@ from contextlib import aclosing
 from typing import Final
 
 from kvstore.client.scan.ordered_pages import OrderedPages
+from kvstore.client.scan.redis_pages import REDIS_PAGE, REDIS_PAGES
 from kvstore.client.values import record_of
 from kvstore.codec.key_ranges import KeyRange, KeyRangeSet
 from kvstore.codec.scan import Page, prefix_end, unpack_sizes
 
-REDIS_PAGES: Final = b"/\xff\xff"
-"""Ends the prefix of the pages of a Redis database's large collections."""
-REDIS_PAGE: Final = re.compile(REDIS_PAGES + rb"[pogl](\{[^}]+\}[0-9a-f]{24})")
-"""The kind of such a key and its collection's id. A user's binary key may have the prefix too."""
 _REGISTRY: Final = b"\xff\xffo"
 _PAGES: Final = b"\xff\xffp"
 _DATABASE_END: Final = re.compile(rb"[0-9]/")

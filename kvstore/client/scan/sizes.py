@@ -19,7 +19,8 @@ from kvstore.client.rights import fetch_rights
 from kvstore.client.scan.ordered_pages import OrderedPages
 from kvstore.client.scan.range_ops import COUNTED_AT_ONCE, COUNTED_KEYS_MAX, CountProgress
 from kvstore.client.scan.ranges import ScanRange
-from kvstore.client.scan.redis_sizes import REDIS_PAGE, REDIS_PAGES, RedisCollections
+from kvstore.client.scan.redis_pages import REDIS_PAGE, REDIS_PAGES
+from kvstore.client.scan.redis_sizes import RedisCollections
 from kvstore.codec.scan import Page, prefix_end, unpack_sizes
 
 _CHILDREN_MIN: Final = 10_000

@@ -12,6 +12,7 @@ from kvstore.client.gateway_hooks import KeySearch, search_keys
 from kvstore.client.scan import scan as scan_module
 from kvstore.codec import scan as scan_codec
 from kvstore.codec.glob import PATTERN_BYTES_MAX, KeyPattern
+from kvstore.gateways.redis.tree.layout import GARBAGE, LEASES, PAGES, REGISTRY
 from kvstore.security.access import Role
 from tests.simulation.stage import a_stage
 from tests.simulation.users import make_users
@@ -155,6 +156,14 @@ async def test_a_bad_pattern_is_refused_without_a_request(arguments, message):
     for name in ("scan", "scan_keys", "scan_records", "watch", "count", "delete_range"):
         with pytest.raises(InvalidArgument, match=message):
             await getattr(kv, name)(**arguments)
+
+
+def test_a_delete_by_pattern_leaves_the_pages_of_a_redis_collection(stage):
+    program, collection = stage.program(), b"{tag}" + b"1" * 24
+    parts = [b"redis/0/" + kind + collection for kind in (PAGES, REGISTRY, GARBAGE, LEASES)]
+    program.run(program.kv.put_many(dict.fromkeys([*parts, b"redis/0/user1"], "")))
+    assert program.run(program.kv.delete_range(match="redis/0/*1")) == 1
+    assert program.run(program.kv.delete_range(match="redis/0/*")) == len(parts)
 
 
 def test_a_cursor_keeps_its_pattern_and_refuses_another(stage):
