@@ -90,15 +90,16 @@ def initial_map(
     )
 
 
-def count_founders(cluster_map: ClusterMap) -> int:
+def count_founders(cluster_map: ClusterMap, assumed: int = 0) -> int:
     """Returns how many nodes founded the cluster. Their replica ids are 1 to that number.
 
     Every founder got a partition, unless there were too few replicas to go round. The result is
     then exact only until the meta group's voters change, after which the group records them itself.
+    A larger `assumed` number, which such a map cannot refute, is then returned instead.
     """
     placed = [founder for info in cluster_map.partitions for founder in info.founders]
     highest = max(placed)
-    return highest if highest < len(placed) else max(highest, len(cluster_map.voters))
+    return highest if highest < len(placed) else max(highest, len(cluster_map.voters), assumed)
 
 
 def members_of(replicas: Sequence[ReplicaId]) -> tuple[MemberId, ...]:

@@ -131,3 +131,27 @@ def test_founders_of_both_releases_may_start_at_any_moment(seed):
         assert is_exact == (level == LEVEL)
         assert {level_of(machines[name]) for name in old} == {None if is_exact else BASE_LEVEL}
         upgrade_and_await_all(stage, old)
+
+
+def test_a_founder_that_gets_its_first_map_in_a_snapshot_keeps_running():
+    """With one partition and fewer voters than founders, that map cannot tell their number."""
+    stage = Stage(a_cluster(Kernel(1, RunTrace()), None, 4, partitions=1))
+    *early, late = stage.cluster.machines.values()
+    try:
+        for node in early:
+            node.start()
+        stage.wait(6.0)
+        program, log = stage.program(), early[0].host.replicas[META_GROUP].log
+        for limit in range(2 << 20, (2 << 20) + 200):
+            program.run(program.kv.configure(value_bytes_max=limit))
+            program.run(program.kv.put("key", bytes(20_000)))
+            if all(each.host.replicas[META_GROUP].log.first_index() > 1 for each in early):
+                break
+        assert (first_logged_map(log), len(early[0].host.meta.map.voters)) == (None, 3)
+        late.start()
+        stage.wait(6.0)
+        assert level_of(late) == LEVEL
+    finally:
+        with unraisable_errors_ignored():
+            stage.cluster.kernel.shut_down()
+            gc.collect()
