@@ -8,6 +8,8 @@ from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.standby.standby import add_target_login
 from kvstore.cli.suggestions import target_options
+from kvstore.codec.text import prefix_option
+from kvstore.console.printing import print_message
 from kvstore.errors import ConfigurationError
 
 
@@ -49,7 +51,7 @@ def add_copy(parser: Parser) -> None:
         "--overwrite", "Copy even if the target has keys, and replace those of the same names."
     )
     parser.switch("--dry-run", "Read and check the keys, count them, and write nothing.")
-    parser.extra_argument_hint = "--prefix {}"
+    parser.extra_argument_hint = "--prefix before the source, and --to-prefix before the target"
     parser.set_defaults(run=_copy)
 
 
@@ -57,9 +59,23 @@ def _copy(options: Options, args: Namespace) -> None:
     from kvstore.cli.files.copy_job import run_copy  # noqa: PLC0415 - not for --help
 
     if args.prefix is None:
-        raise ConfigurationError("copy needs --prefix, or --all for all keys")
+        part = ", which --to-prefix replaces" if args.to_prefix else ", or --all for all keys"
+        raise ConfigurationError(f"copy needs --prefix{part}")
+    if args.to and args.to.endswith("/") and "://" not in args.to:
+        raise ConfigurationError("--to names a cluster; give a prefix as --to-prefix")
+    _warn_of_a_missing_slash(args.prefix, args.to_prefix)
     if not args.to and target_options(args):
         raise ConfigurationError("--to is missing: the options --to-* log in to that cluster")
     if not args.to and args.to_prefix is None:
         raise ConfigurationError("copy needs a target: give --to-prefix, --to, or both")
     run_copy(options, args)
+
+
+def _warn_of_a_missing_slash(source: bytes, target: bytes | None) -> None:
+    """Points out a slash at the end of only one prefix, which would vanish or double in each key."""
+    if target is None:
+        return
+    for flag, prefix, other in (("--prefix", source, target), ("--to-prefix", target, source)):
+        if prefix[-1:].isalnum() and other.endswith(b"/"):
+            whole = prefix_option(prefix + b"/", flag)
+            print_message(f"warning: only one prefix ends with a slash; did you mean{whole}?")

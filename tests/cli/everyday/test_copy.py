@@ -77,15 +77,22 @@ def test_a_pattern_selects_the_keys(kvstore, kv):
     assert list(under(kv, "b/")) == [b"1/state"]
 
 
+def test_a_slash_at_the_end_of_only_one_prefix_gets_a_warning(kvstore):
+    for source, target, meant in (("a/", "b", "--to-prefix b/"), ("a", "b/", "--prefix a/")):
+        line = ("copy", "--prefix", source, "--to-prefix", target, "--dry-run")
+        assert f"did you mean {meant}?" in kvstore(*line).err
+
+
 @pytest.mark.parametrize(
     ("words", "code", "reason"),
     [
         ("--to-prefix b/", 2, "needs --prefix"),
         ("--prefix a/", 2, "needs a target"),
+        ("--prefix a/ --to b/", 2, "as --to-prefix"),
         ("--prefix a/ --to-prefix b/ --to-token-file t", 2, "--to is missing"),
         ("--prefix a/ --to-prefix a/", 2, "overlap"),
         ("--prefix a/ --to-prefix a/b/", 2, "overlap"),
-        ("--prefix a/ --to-prefix a", 2, "overlap"),
+        ("--prefix a/k --to-prefix a", 2, "overlap"),
         ("--all --to-prefix b/", 2, "overlap"),
         ("--prefix a/ --to localhost:PORT", 2, "overlap"),
         ("--prefix a/ --to-prefix longer/", 5, "key has 4101 bytes"),
