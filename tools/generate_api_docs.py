@@ -396,7 +396,7 @@ def _function(
     if "property" in decorators:
         return Member(node.name, f"{node.name}: {returns}", text, False)
     _drop_internal_keywords(f"{cls.__name__}.{node.name}", node.args)
-    public = "AsyncClient" if cls.__name__ == "AsyncReader" else cls.__name__
+    public = "AsyncClient" if cls.__name__ == "AsyncKeys" else cls.__name__
     name = f"{public}.{node.name}" if "classmethod" in decorators else node.name
     if isinstance(node, ast.AsyncFunctionDef):
         name = f"async for … in {name}" if "Generator" in returns else f"await {name}"

@@ -43,6 +43,7 @@ MODULES: Final[dict[str, tuple[str, *tuple[BlockingClass, ...]]]] = {
             "sync/threads.py",
             "self._client",
             (
+                "async_keys.py",
                 "async_reader.py",
                 "async_watches.py",
                 "async_client.py",

@@ -12,12 +12,14 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
+import secrets
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kvstore.codec.key_ranges import KeyRangeSet
 from kvstore.errors import InvalidArgument
+from kvstore.security.token_format import TOKEN_PREFIX, id_of_token
 
 USERS_MAX: Final = 1000
 ROLES_MAX: Final = 1000
@@ -29,11 +31,9 @@ PREFIX_BYTES_MAX: Final = 4096
 ALL_PREFIXES_BYTES_MAX: Final = 4 << 20
 """The size limit on the prefixes of all roles together: nodes store the roles as one record, and
 send them in one message."""
-TOKEN_PREFIX: Final = "kvstore"  # noqa: S105 - by this, tools that look for lost secrets find them
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 _TOKEN_ID: Final = re.compile(r"[0-9a-f]{16}")
-_TOKEN: Final = re.compile(rf"{TOKEN_PREFIX}_([0-9a-f]{{16}})_[A-Za-z0-9_-]{{43}}")
 _NO_HASH: Final = bytes(32)
 _MALFORMED_ID: Final = (
     "nothing was revoked: the id of a token has 16 hexadecimal digits (kvstore user list)"
@@ -204,12 +204,25 @@ class Access:
             return self  # over a limit; the proposer skipped `_require_within_limits`
 
 
+def new_token(cluster_id: str = "") -> str:
+    """Returns a new token with a secret of 256 random bits. Its id ends in the cluster's tag."""
+    token_id = secrets.token_hex(5) + cluster_tag(cluster_id)
+    return f"{TOKEN_PREFIX}_{token_id}_{secrets.token_urlsafe(32)}"
+
+
+def cluster_tag(cluster_id: str) -> str:
+    """Returns the six hexadecimal digits that end the id of each token made in this cluster.
+
+    By them, a mirror tells a standby's own token from a copy of one that the source has revoked.
+    """
+    return hashlib.sha256(cluster_id.encode()).hexdigest()[:6]
+
+
 def hash_token(token: str) -> TokenHash | None:
     """Returns the id and hash that are stored for `token`, or None if it is malformed."""
-    found = _TOKEN.fullmatch(token)
-    if found is None:
+    if not (token_id := id_of_token(token)):
         return None
-    return TokenHash(found[1], hashlib.sha256(token.encode("ascii")).digest())
+    return TokenHash(token_id, hashlib.sha256(token.encode("ascii")).digest())
 
 
 def is_token_id(text: str) -> bool:

@@ -5,15 +5,13 @@ Tokens travel as `authorization: Bearer …`, which any gRPC client can send.
 
 from __future__ import annotations
 
-import hashlib
-import secrets
 import time
 from pathlib import Path
 from typing import Final
 
 from kvstore.errors import ConfigurationError, InvalidArgument
-from kvstore.security.access import TOKEN_PREFIX, hash_token
 from kvstore.security.redaction import redacted
+from kvstore.security.token_format import TOKEN_PREFIX, id_of_token
 from kvstore.small_files import read_small_file
 
 Headers = tuple[tuple[str, str], ...]
@@ -130,22 +128,7 @@ def parse_bearer_token(authorization: str) -> str:
 
 def token_id_in(authorization: str) -> str:
     """Returns the id of the token in a header value, or "" if the token is malformed."""
-    token = hash_token(parse_bearer_token(authorization))
-    return "" if token is None else token.id
-
-
-def new_token(cluster_id: str = "") -> str:
-    """Returns a new token with a secret of 256 random bits. Its id ends in the cluster's tag."""
-    token_id = secrets.token_hex(5) + cluster_tag(cluster_id)
-    return f"{TOKEN_PREFIX}_{token_id}_{secrets.token_urlsafe(32)}"
-
-
-def cluster_tag(cluster_id: str) -> str:
-    """Returns the six hexadecimal digits that end the id of each token made in this cluster.
-
-    By them, a mirror tells a standby's own token from a copy of one that the source has revoked.
-    """
-    return hashlib.sha256(cluster_id.encode()).hexdigest()[:6]
+    return id_of_token(parse_bearer_token(authorization))
 
 
 def _read_text(file: Path) -> str:
@@ -158,7 +141,7 @@ def _read_text(file: Path) -> str:
 
 def _token_headers(text: str) -> Headers:
     token = text.strip()
-    if hash_token(token) is None:
+    if not id_of_token(token):
         raise InvalidArgument(
             f"the token is malformed: tokens begin with {TOKEN_PREFIX}_, and kvstore user"
             " token makes them"

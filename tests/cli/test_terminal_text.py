@@ -10,7 +10,7 @@ import pytest
 
 from kvstore.cli.keys.ranges import write_nonblocking
 from kvstore.console.printing import print_message, write, write_json, write_table
-from kvstore.security.login import new_token
+from kvstore.security.access import new_token
 
 Capture = pytest.CaptureFixture[str]
 CONTROLS = {

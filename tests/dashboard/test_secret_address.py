@@ -18,7 +18,7 @@ from kvstore.cli.commands import parser_of
 from kvstore.cli.options import Options
 from kvstore.local.plan import HOST
 from kvstore.local.ports import free_ports
-from kvstore.security.login import new_token
+from kvstore.security.access import new_token
 from tests.support.certs import Certs
 from tests.support.waiting import block_until
 

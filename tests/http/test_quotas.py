@@ -14,7 +14,7 @@ from kvstore.gateways.http.backlog import Backlog, Backlogs
 from kvstore.gateways.http.capacity import Quota, ReadQuota
 from kvstore.gateways.http.limits import TOKENS_MAX
 from kvstore.gateways.http.logins import Logins
-from kvstore.security.login import new_token
+from kvstore.security.access import new_token
 from tests.http.support import basic
 from tests.support.virtual_time import run
 from tests.support.waiting import until

@@ -20,7 +20,7 @@ from kvstore import AsyncClient, LocalCluster
 from kvstore.cli.options import Options
 from kvstore.cli.process import http_process
 from kvstore.client.transport import map_refresh
-from kvstore.security.login import new_token
+from kvstore.security.access import new_token
 from kvstore.security.wrong_tokens import DELAY_S_MIN
 from tests.conftest import Command
 from tests.http.support import Gateway, Http, basic, head, load, needs, run_gateway

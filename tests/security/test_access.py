@@ -15,8 +15,8 @@ from kvstore.security.access import (
     Role,
     User,
     hash_token,
+    new_token,
 )
-from kvstore.security.login import new_token
 
 APP = Role("app", read=(b"app/", b"shared/"), write=(b"app/",))
 ADMIN = Role("admin", is_admin=True)

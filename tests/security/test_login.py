@@ -9,7 +9,8 @@ import pytest
 
 from kvstore.errors import ConfigurationError, InvalidArgument
 from kvstore.security import login
-from kvstore.security.login import new_token, with_token
+from kvstore.security.access import new_token
+from kvstore.security.login import with_token
 
 
 def test_a_token_is_sent_as_a_standard_bearer_header() -> None:

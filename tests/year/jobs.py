@@ -14,8 +14,7 @@ from kvstore import AsyncClient, Client, PermissionDenied
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.local.plan import HOST
-from kvstore.security.access import Access, Role, User, hash_token
-from kvstore.security.login import new_token
+from kvstore.security.access import Access, Role, User, hash_token, new_token
 from tests.year.deployment import TIMEOUT_S
 from tests.year.residents import LEDGER, Residents
 

@@ -22,7 +22,7 @@ from kvstore.codec.text import to_json
 from kvstore.console.printing import write, write_json, write_table
 
 if TYPE_CHECKING:
-    from kvstore import AsyncClient
+    from kvstore.client.async_keys import AsyncKeys
     from kvstore.codec.record import Record
 
 
@@ -67,7 +67,7 @@ def _get(options: Options, args: Namespace) -> int:
     level = consistency_level(args)
     receipts = ReceiptCollector(args.receipt)
 
-    async def read(client: AsyncClient) -> dict[bytes, Record]:
+    async def read(client: AsyncKeys[bytes]) -> dict[bytes, Record]:
         await join_session(client, args)
         if not is_one:
             return await client.get_many_records(
@@ -79,7 +79,7 @@ def _get(options: Options, args: Namespace) -> int:
         return {} if answer.record is None else {wanted[0]: answer.record}
 
     if args.at is None and args.backup is None:
-        found = receipts.run(options, read, in_json=is_one)
+        found = receipts.run(options.on_keys(), read, in_json=is_one)
     else:
         from kvstore.cli.history.source import records_at  # noqa: PLC0415 - slow to import
 
@@ -132,7 +132,7 @@ def add_exists(parser: Parser) -> None:
 def _exists(options: Options, args: Namespace) -> int:
     if args.quiet:
         report_ignored_output(args, "--quiet prints nothing")
-    found = options.run(lambda client: client.get_many(args.keys))
+    found = options.on_keys().run(lambda client: client.get_many(args.keys))
     results = [] if args.quiet else [(key, key in found) for key in args.keys]
     if options.output is Output.TABLE and results:
         write_table(("key", "exists"), results)
@@ -159,7 +159,7 @@ def add_ttl(parser: Parser) -> None:
 
 def _ttl(options: Options, args: Namespace) -> int:
     key: bytes = args.key
-    left_s = options.run(lambda client: client.ttl(key))
+    left_s = options.on_keys().run(lambda client: client.ttl(key))
     if left_s == 0:
         return report_missing_key(key, connection_options(args))
     options.show({"key": key, "ttl_s": left_s}, "never" if left_s is None else f"{left_s:.3f}")

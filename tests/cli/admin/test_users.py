@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.local import LocalCluster
-from kvstore.security.login import new_token
+from kvstore.security.access import new_token
 from tests.conftest import Command, error_line
 
 pytestmark = pytest.mark.process

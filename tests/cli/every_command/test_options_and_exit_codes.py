@@ -13,12 +13,13 @@ from typing import TextIO
 
 import pytest
 
-from kvstore import AsyncClient, LocalCluster
+from kvstore import LocalCluster
 from kvstore.cli.commands import COMMANDS, is_group, parser_of
 from kvstore.cli.keys import transaction
 from kvstore.cli.parser import Parser
 from kvstore.cli.proof import verify
 from kvstore.client.admin.access import UserManager
+from kvstore.client.async_keys import AsyncKeys
 from kvstore.console import printing
 from kvstore.errors import ConfigurationError, OutcomeUnknown, PermissionDenied
 from kvstore.local.health import HealthProbe
@@ -95,7 +96,7 @@ def ending_at_timeout() -> Iterator[None]:
         return call
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(AsyncClient, "__init__", watched(AsyncClient.__init__))
+        patch.setattr(AsyncKeys, "__init__", watched(AsyncKeys.__init__))
         patch.setattr(HealthProbe, "is_serving", watched(HealthProbe.is_serving))
         patch.setattr("kvstore.cli.proof.verify._judge", watched(lambda *_: pytest.fail("lost")))
         yield

@@ -17,7 +17,7 @@ NEXT_LEVEL = LEVEL + 1
 def touch_is_new(monkeypatch):
     """Makes the client one of a later release, which adds `touch`."""
     monkeypatch.setitem(ACTIONS, Action.TOUCH, replace(ACTIONS[Action.TOUCH], level=NEXT_LEVEL))
-    for module in ("async_client", "txn.state"):
+    for module in ("async_keys", "async_client", "txn.state"):
         monkeypatch.setattr(f"kvstore.client.{module}.LEVEL", NEXT_LEVEL)
     monkeypatch.setattr("kvstore.client.dispatch.dispatcher._LEVEL_WAIT_S", 0)
 

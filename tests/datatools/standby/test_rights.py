@@ -18,8 +18,7 @@ from kvstore.datatools.mirror import users as following
 from kvstore.datatools.mirror.state import MirrorState, decode_state
 from kvstore.generated.kvstore.v1.admin_pb2 import ChangeAccessRequest
 from kvstore.security import access as rules
-from kvstore.security.access import Access, Role, TokenHash
-from kvstore.security.login import cluster_tag
+from kvstore.security.access import Access, Role, TokenHash, cluster_tag
 from kvstore.server.service.admin.access_service import _change_of
 
 PREFIXES = b"a/", b"a/1", b"b/", b""

@@ -28,8 +28,8 @@ from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import connect
 from kvstore.net.status import CallFailed, Code
 from kvstore.security import certificates
-from kvstore.security.access import Role
-from kvstore.security.login import Headers, forwarding_login, new_token, with_token
+from kvstore.security.access import Role, new_token
+from kvstore.security.login import Headers, forwarding_login, with_token
 from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.server.service.auth import interceptor as auth_interceptor
 from kvstore.server.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller

@@ -31,8 +31,8 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.connecting import connect
 from kvstore.net.status import CallFailed, Code
 from kvstore.security import certificates
-from kvstore.security.access import Role
-from kvstore.security.login import forwarding_login, new_token, with_token
+from kvstore.security.access import Role, new_token
+from kvstore.security.login import forwarding_login, with_token
 from kvstore.security.tls import TlsCredentials
 from tests.support.guarded import AuthCluster, auth_cluster
 from tests.support.solo_time import unstalled_s

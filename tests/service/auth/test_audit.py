@@ -11,8 +11,8 @@ import structlog
 from structlog.testing import capture_logs
 
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
+from kvstore.security.access import new_token
 from kvstore.security.caller import Caller
-from kvstore.security.login import new_token
 from kvstore.server.node.logs import configure_logging
 from kvstore.server.service.auth import audit
 from kvstore.server.service.auth.caller_context import CallerContext

@@ -17,9 +17,9 @@ from kvstore.errors import InvariantViolation, PermissionDenied
 from kvstore.generated.kvstore.v1.admin_pb2 import GetAccessRequest
 from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
-from kvstore.security.access import Access, Role, TokenHash, User, hash_token
+from kvstore.security.access import Access, Role, TokenHash, User, hash_token, new_token
 from kvstore.security.caller import Caller
-from kvstore.security.login import Headers, forwarding_login, new_token, with_token
+from kvstore.security.login import Headers, forwarding_login, with_token
 from kvstore.server.service.auth import audit
 from kvstore.server.service.auth import interceptor as auth_interceptor
 from kvstore.server.service.auth.caller_context import (

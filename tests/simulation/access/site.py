@@ -24,9 +24,10 @@ from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
 from kvstore.proof.simulation.runtime.trace import RunTrace
 from kvstore.proof.workloads.probe_users import retry_until_acknowledged
-from kvstore.security.access import TOKEN_PREFIX, Role
+from kvstore.security.access import Role
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, with_token
+from kvstore.security.token_format import TOKEN_PREFIX
 from kvstore.server.service.auth import audit
 from tests.simulation.clusters import a_cluster
 from tests.simulation.stage import Program, Stage

@@ -21,8 +21,7 @@ from typing import Final, NamedTuple
 
 from kvstore.client.admin.access import role_message, user_message
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.security.access import Access, Role, TokenHash, User
-from kvstore.security.login import cluster_tag
+from kvstore.security.access import Access, Role, TokenHash, User, cluster_tag
 
 _DIGEST_BYTES: Final = 8
 

@@ -21,8 +21,9 @@ from kvstore.proof.workloads.probe_users import (
     retry_until_acknowledged,
     toggle_permission,
 )
-from kvstore.security.access import TOKEN_PREFIX, Role
+from kvstore.security.access import Role
 from kvstore.security.caller import Caller
+from kvstore.security.token_format import TOKEN_PREFIX
 
 if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import SimulatedCluster
