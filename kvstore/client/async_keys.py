@@ -29,7 +29,6 @@ from kvstore.client.dispatch.levels import require_support, within_limits
 from kvstore.client.dispatch.many import get_each
 from kvstore.client.dispatch.read_sections import FreshnessBound, TtlReads, read_section_for
 from kvstore.client.dispatch.sections import Section
-from kvstore.client.dispatch.tokens import merge_token, token_of
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.client.transport.connection import IsSuspected, never_suspected
 from kvstore.client.txn.if_value import TypedCondition, write_in_any_spelling
@@ -368,29 +367,6 @@ class AsyncKeys(ClientBase[V]):
         """Returns the near cache's hit counts and size, or None if the cache is disabled."""
         near = self._near_cache
         return None if near is None else near.status
-
-    def token(self) -> str:
-        """Returns a session token: what this client has seen, for another client's `merge_token`.
-
-        After the merge, that client's session reads see everything that this client's would. A
-        session token is not a secret.
-        """
-        return token_of(self._core.dispatcher)
-
-    async def merge_token(self, token: str, *, timeout_s: float | None = None) -> None:
-        """Merges a session token from `token()` of another client of the same cluster.
-
-        If the token is ahead of what this client has seen, the client verifies it with the
-        partitions. If the token is invalid, the call raises InvalidArgument and changes nothing.
-        """
-        await merge_token(*await self._core.begin(timeout_s), token)
-
-    def index_of(self, key: bytes) -> int:
-        """Returns the highest log index that this client has seen in the partition of `key`."""
-        dispatcher = self._core.dispatcher
-        if dispatcher is None or not dispatcher.partitions:
-            return 0
-        return dispatcher.cluster.seen_indexes[dispatcher.partition_of(self._full_key(key))]
 
     # --- writing keys
 

@@ -42,7 +42,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum, unique
-from hashlib import blake2b
 from struct import Struct, error
 from typing import Any, Final
 
@@ -238,12 +237,6 @@ class StepResult:
         self.writes = writes
         self.id = id
         self.rest = rest
-
-
-def public_txn_name(txn_id: bytes) -> bytes:
-    """Returns a transaction's public name: a hash of its id, because anyone with the id could end
-    the transaction."""
-    return blake2b(txn_id, digest_size=ID_BYTES).digest()
 
 
 @unique

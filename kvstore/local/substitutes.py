@@ -12,6 +12,7 @@ from typing import Final
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.local.health import CALL_ERRORS, HealthProbe
 from kvstore.net.http2 import frames
+from kvstore.net.http2.names import ascii_name
 from kvstore.security.login import with_token
 from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.security.tls_contexts import wrap_node_socket
@@ -27,12 +28,17 @@ _SILENT_S_MIN: Final = 1.0
 """A node that its peers have not heard from for this long counts as down."""
 
 
+def _connect(host: str, port: str, timeout_s: float) -> socket.socket:
+    # As a string, even an IP address would load the codec for international names.
+    return socket.create_connection((ascii_name(host), int(port)), timeout_s)  # type: ignore[arg-type]
+
+
 def is_refused_locally(endpoint: str) -> bool:
     """Returns whether `endpoint` is a port of this machine that refuses connections."""
     host, _colon, port = endpoint.rpartition(":")
     if host in _USUAL_LOCAL_HOSTS:
         try:
-            socket.create_connection((host.strip("[]"), int(port)), _CONNECT_TIMEOUT_S).close()
+            _connect(host.strip("[]"), port, _CONNECT_TIMEOUT_S).close()
         except OSError as problem:
             return isinstance(problem, ConnectionRefusedError)
     return False
@@ -68,7 +74,7 @@ def _is_silent(endpoint: str, tls: Tls | None, timeout_s: float) -> bool:
     host, _colon, port = endpoint.rpartition(":")
     with (
         suppress(OSError),
-        socket.create_connection((host, int(port)), timeout_s) as plain,
+        _connect(host, port, timeout_s) as plain,
         wrap_node_socket(context, plain) if context else plain as connection,
     ):
         connection.sendall(frames.PREFACE + frames.settings(()))

@@ -12,6 +12,28 @@ from kvstore.local import LocalCluster
 
 PROGRAM = "from kvstore.cli.main import run_process; run_process()"
 SLOW = {"rich", "pydantic", "structlog", "grpc", "cryptography", "kvstore.server"}
+BEYOND_KEYS = {
+    *(f"kvstore.client.{each}" for each in ("scan", "watch", "lock", "txn.commit", "rights")),
+    "kvstore.codec.tokens",
+    "kvstore.security.access",
+}
+MODULES_MAX = 150
+WORKING_PROGRAM = """
+import asyncio, sys
+from kvstore import %s
+loaded = set(sys.modules)
+from kvstore import AsyncClient
+
+async def work():
+    async with AsyncClient.from_env(timeout_s=60) as kv, kv.watch(prefix="working/") as watch:
+        async with kv.lock("working-lock") as lock:
+            await kv.put("working/1", "1", fence=lock.fence)
+        await kv.update("working/1", lambda old: old + b"1")
+        assert await watch.take() and [each async for each in kv.scan(prefix="working/")]
+
+asyncio.run(work())
+print(sorted(each for each in sys.modules.keys() - loaded if each.startswith("kvstore")))
+"""
 
 
 def python(*arguments: str, endpoints: str = "127.0.0.1:1") -> subprocess.CompletedProcess[bytes]:
@@ -42,6 +64,22 @@ def test_everyday_commands_load_no_slow_package(cluster, tmp_path):
     for line in (*on_keys, *on_files):
         unwanted = {*SLOW, "shutil"} if line in on_keys else SLOW
         assert not modules_of(cluster, *line.split()) & unwanted, line
+
+
+@pytest.mark.process
+def test_commands_on_single_keys_load_only_that_part_of_the_client(cluster):
+    for line in "put start 1 --ttl 1m", "get start", "exists start", "ttl start", "delete start":
+        loaded = modules_of(cluster, *line.split())
+        assert not loaded & {*BEYOND_KEYS, "hashlib", "encodings.idna"}, line
+        assert sum(name.startswith("kvstore") for name in loaded) <= MODULES_MAX, line
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("name", ["Client", "AsyncClient"])
+def test_a_program_imports_none_of_our_modules_while_it_works(cluster, name):
+    """Its installation may have been upgraded since it has started."""
+    done = python("-c", WORKING_PROGRAM % name, endpoints=cluster.endpoints)
+    assert (done.stdout.strip(), done.returncode) == (b"[]", 0), done.stderr
 
 
 @pytest.mark.process

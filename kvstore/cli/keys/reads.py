@@ -22,7 +22,7 @@ from kvstore.codec.text import to_json
 from kvstore.console.printing import write, write_json, write_table
 
 if TYPE_CHECKING:
-    from kvstore.client.async_keys import AsyncKeys
+    from kvstore import AsyncClient
     from kvstore.codec.record import Record
 
 
@@ -67,7 +67,7 @@ def _get(options: Options, args: Namespace) -> int:
     level = consistency_level(args)
     receipts = ReceiptCollector(args.receipt)
 
-    async def read(client: AsyncKeys[bytes]) -> dict[bytes, Record]:
+    async def read(client: AsyncClient) -> dict[bytes, Record]:
         await join_session(client, args)
         if not is_one:
             return await client.get_many_records(
@@ -79,7 +79,8 @@ def _get(options: Options, args: Namespace) -> int:
         return {} if answer.record is None else {wanted[0]: answer.record}
 
     if args.at is None and args.backup is None:
-        found = receipts.run(options.on_keys(), read, in_json=is_one)
+        has_session = args.receipt or args.token is not None
+        found = receipts.run(options if has_session else options.on_keys(), read, in_json=is_one)
     else:
         from kvstore.cli.history.source import records_at  # noqa: PLC0415 - slow to import
 

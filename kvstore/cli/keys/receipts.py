@@ -17,7 +17,6 @@ from kvstore.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from kvstore import AsyncClient, Receipt
-    from kvstore.client.async_keys import AsyncKeys
     from kvstore.client.consistency import Level
 
 
@@ -50,7 +49,7 @@ def consistency_level(args: Namespace) -> Level:
     return level
 
 
-async def join_session(client: AsyncKeys[bytes], args: Namespace) -> None:
+async def join_session(client: AsyncClient, args: Namespace) -> None:
     """Merges the session token of --token, if given, so that reads see what that session saw."""
     if args.token is not None:
         await client.merge_token(args.token)

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from kvstore.client.admin.leaders import AdminCall
-from kvstore.client.base import ClientBase
+from kvstore.client.async_reader import AsyncReader
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import AttemptFailure
 from kvstore.cluster.partition.map import ClusterMap
@@ -22,7 +22,7 @@ RAISE_REVISIONS: Final = Method(pb.RaiseRevisionsRequest, pb.RaiseRevisionsRespo
 
 
 async def jump_revisions(
-    client: ClientBase[bytes],
+    client: AsyncReader[bytes],
     highest: int,
     warn: Callable[[str], None],
     *,
@@ -54,7 +54,7 @@ async def jump_revisions(
 
 
 async def raise_revisions(
-    client: ClientBase[bytes], floor: int, *, refuse_older_tokens: bool = False
+    client: AsyncReader[bytes], floor: int, *, refuse_older_tokens: bool = False
 ) -> None:
     """Raises the revision of every partition above `floor`. Safe to repeat.
 

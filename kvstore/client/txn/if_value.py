@@ -9,8 +9,8 @@ expected value. The node still decides.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
-from typing import Any
+from dataclasses import replace
+from typing import Any, NamedTuple
 
 from kvstore.client.values import Codec
 from kvstore.codec.change import Mutation
@@ -20,8 +20,7 @@ from kvstore.operations import Delete, Put, Touch
 from kvstore.operations.arguments import UNSET
 
 
-@dataclass(frozen=True, slots=True)
-class TypedCondition:
+class TypedCondition(NamedTuple):
     """An `if_value` that holds for all bytes which `codec` decodes to the same value."""
 
     codec: Codec[Any]

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from struct import Struct, error
 from typing import Final
 
@@ -32,6 +33,7 @@ from kvstore.codec.byteslist import (
     u64s,
 )
 from kvstore.codec.command import OperationKind
+from kvstore.codec.steps import ID_BYTES
 
 EVENTS_FORMAT: Final = 1
 EVENT_KINDS: Final = bytes((OperationKind.PUT, OperationKind.DELETE, OperationKind.EXPIRE))
@@ -152,3 +154,9 @@ def _decode_transactions(data: bytes, position: int) -> tuple[list[TransactionEv
         numbers = _TRANSACTION.unpack_from(data, position + index * _TRANSACTION.size)
         transactions.append(TransactionEvents(numbers[0], numbers[1], numbers[2], each))
     return transactions, end
+
+
+def public_txn_name(txn_id: bytes) -> bytes:
+    """Returns a transaction's public name: a hash of its id, because anyone with the id could end
+    the transaction."""
+    return blake2b(txn_id, digest_size=ID_BYTES).digest()

@@ -17,7 +17,6 @@ from kvstore.codec.steps import (
     TxnStatusKind,
     decode_txn_status,
     encode_forget,
-    public_txn_name,
 )
 from kvstore.codec.transaction import (
     Comparison,
@@ -25,7 +24,7 @@ from kvstore.codec.transaction import (
     Subject,
     number_operand,
 )
-from kvstore.codec.watch.events import decode_events
+from kvstore.codec.watch.events import decode_events, public_txn_name
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.server.storage.apply import two_phase as steps
 from kvstore.server.storage.state.partition_state import PartitionState

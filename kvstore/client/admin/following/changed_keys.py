@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from kvstore.client.base import ClientBase
+from kvstore.client.async_reader import AsyncReader
 from kvstore.client.scan.ranges import parse_range
 from kvstore.client.watch.change import Change
 from kvstore.client.watch.feed import FeedSubscription
@@ -22,7 +22,7 @@ _KEY_COST_BYTES: Final = 128
 _ASK_AGAIN_S: Final = 0.25
 
 
-async def require_watchable(client: ClientBase[bytes], prefix: bytes) -> None:
+async def require_watchable(client: AsyncReader[bytes], prefix: bytes) -> None:
     """Raises PermissionDenied if the user may not watch `prefix`, and logs no refusal in a node."""
     if not (await client._own_rights()).may_read_all(prefix):
         raise PermissionDenied(f"this user may not read all keys with the prefix {prefix!r}")
@@ -36,7 +36,7 @@ class ChangedKeys:
 
     def __init__(
         self,
-        client: ClientBase[bytes],
+        client: AsyncReader[bytes],
         prefix: bytes,
         counts: Callable[[Change[bytes]], bool] | None = None,
     ) -> None:

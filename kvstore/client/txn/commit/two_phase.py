@@ -42,8 +42,8 @@ from kvstore.codec.steps import (
     encode_forget,
     encode_prepare,
     encode_resolve,
-    public_txn_name,
 )
+from kvstore.codec.watch.events import public_txn_name
 from kvstore.errors import (
     DeadlineExceeded,
     KVStoreError,

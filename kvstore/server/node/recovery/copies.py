@@ -14,7 +14,8 @@ from kvstore.codec.byteslist import checksum
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.record import with_time_left
 from kvstore.codec.scan import Scan
-from kvstore.codec.steps import Resolve, encode_resolve, public_txn_name
+from kvstore.codec.steps import Resolve, encode_resolve
+from kvstore.codec.watch.events import public_txn_name
 from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 from kvstore.server.replica.host import Host

@@ -17,7 +17,7 @@ from kvstore.cluster.survivor_reports import SurvivingReplica, TransactionPart
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.codec.meta import encode_map
 from kvstore.codec.routing import partition_for
-from kvstore.codec.steps import public_txn_name
+from kvstore.codec.watch.events import public_txn_name
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb

@@ -26,9 +26,9 @@ from kvstore.codec.steps import (
     decode_renew,
     decode_resolve,
     encode_txn_status,
-    public_txn_name,
 )
 from kvstore.codec.transaction import PartitionTransaction
+from kvstore.codec.watch.events import public_txn_name
 from kvstore.errors import InvariantViolation
 from kvstore.server.storage.apply.journal import EventJournal
 from kvstore.server.storage.state.intents import (

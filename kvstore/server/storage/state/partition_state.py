@@ -16,8 +16,8 @@ from kvstore.codec.steps import (
     TxnStatusKind,
     encode_holder,
     encode_txn_status,
-    public_txn_name,
 )
+from kvstore.codec.watch.events import public_txn_name
 from kvstore.errors import CorruptionError
 from kvstore.server.storage.engine.engine import Engine, WriteBatch
 from kvstore.server.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix

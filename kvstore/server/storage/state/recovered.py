@@ -11,7 +11,7 @@ from collections.abc import Container
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
-from kvstore.codec.steps import public_txn_name
+from kvstore.codec.watch.events import public_txn_name
 from kvstore.codec.watch.history import HistoryHead, HistoryPoint, encode_head
 from kvstore.server.storage.state.partition_state import PartitionState
 from kvstore.server.storage.state.position import encode_position
