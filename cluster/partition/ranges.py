@@ -11,6 +11,7 @@ from typing import Any, Final
 from kvstore.cluster.ids import PartitionId
 
 PARTITIONS_MAX: Final = 4096
+DEFAULT_PARTITIONS_MIN: Final = 6
 HASH_BITS: Final = 64
 HASH_SPACE: Final = 1 << HASH_BITS
 
@@ -42,3 +43,12 @@ def range_of_partition(partition: PartitionId, partitions: int) -> tuple[int, in
 def _first_hash(partition: int, partitions: int) -> int:
     """Returns ceil(partition · 2^64 / partitions), using integer arithmetic."""
     return -(-(partition << HASH_BITS) // partitions)
+
+
+def default_partitions(initial_nodes: int) -> int:
+    """Returns the number of partitions for a new cluster whose founder has not chosen one.
+
+    Each partition that a call touches costs a Raft step on all of its replicas, so few are fastest.
+    With two for each node, the cluster can still double before a node has nothing to lead.
+    """
+    return max(DEFAULT_PARTITIONS_MIN, 2 * initial_nodes)

@@ -7,13 +7,14 @@ request    u8 format = 1 | u8 flags (1: keys only) | u32 limit (0: none) | u32 b
            u32 limit | u32 bytes max | u8 view action | u64 view | list [start, end, key pattern]
 page       u8 format = 1 | u8 more | list of keys | list of records (empty when keys only)
            u8 format = 2 | u8 more | u64 revision | u64 count | list of keys | list of records
+pattern    u32 offset | glob
 size       u32 length of the value | u8 has a TTL; replaces each record in a scan of sizes
 ```
 
 A `view` is a snapshot that the node keeps open for the scan. An absent `end` means no upper bound.
 `more` says that the page ended before the range did. Format 1 is used whenever it suffices.
 
-With a key pattern (glob.py), the limits apply to the keys that the node examines. The page has
+With a pattern (parsing/glob.py), the limits apply to the keys that the node examines. The page has
 those that match. A page with `more` ends with the last key that was examined, so that the next page
 can begin there; if that key does not match, its record is empty. Patterns need feature level 10.
 
@@ -41,8 +42,8 @@ from kvstore.codec.byteslist import (
     encode_list,
     encode_optional_list,
 )
-from kvstore.codec.glob import KeyPattern, fields_of_pattern, parse_glob, pattern_in_fields
 from kvstore.codec.record import HEADER_BYTES, record_expiry_ms
+from kvstore.parsing.glob import PATTERN_BYTES_MAX, KeyPattern, parse_glob
 
 SCAN_FORMAT: Final = 1
 WIDE_SCAN_FORMAT: Final = 2
@@ -58,6 +59,7 @@ _REVERSE: Final = 2
 _COUNT: Final = 4
 _SIZES: Final = 8
 _PATTERN: Final = 16
+_OFFSET: Final = Struct("<I")
 _SIZE: Final = Struct("<I?")
 _REQUEST: Final = Struct("<BBII")
 _WIDE_REQUEST: Final = Struct("<BBIIBQ")
@@ -340,3 +342,18 @@ def is_whole_bound(prefix: bytes, bound: bytes) -> bool:
         return True
     word = re.match(_FIRST_WORD, prefix)
     return word is not None and bound.startswith(word[0])
+
+
+def fields_of_pattern(pattern: KeyPattern | None) -> list[bytes]:
+    """Returns the fields to add to a list of a request or cursor: one for a pattern, or none."""
+    return [] if pattern is None else [_OFFSET.pack(pattern.offset) + pattern.glob]
+
+
+def pattern_in_fields(fields: list[bytes | None]) -> KeyPattern | None:
+    """Decodes the result of `fields_of_pattern`. Raises CodecError."""
+    if not fields:
+        return None
+    data = fields[0] or b""
+    if len(fields) > 1 or not 0 < len(data) - _OFFSET.size <= PATTERN_BYTES_MAX:
+        raise CodecError(f"a pattern has an offset, and 1 to {PATTERN_BYTES_MAX} bytes")
+    return KeyPattern(data[_OFFSET.size :], _OFFSET.unpack_from(data)[0])

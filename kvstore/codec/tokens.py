@@ -14,7 +14,7 @@ session    u8 format = 1 | u8 n | n bytes cluster id | u32 m | m × (u32 partiti
 A scan cursor records the position of a scan over all partitions. An absent `end` means no upper
 bound, and an absent last key means that no key has been returned yet. A pinned cursor belongs to a
 consistent scan, and resumes in the same per-partition snapshots. Only the cursors of a scan or
-watch with a pattern (glob.py) have the last field.
+watch with a pattern (scan.py) have the last field.
 
 A watch cursor records the watch's progress in each partition. During the watch's initial scan,
 `covered` is the last key returned; the keys up to it are current as of the cursor's revisions.
@@ -38,7 +38,8 @@ from typing import Final
 import google_crc32c
 
 from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_optional_list
-from kvstore.codec.glob import KeyPattern, fields_of_pattern, pattern_in_fields
+from kvstore.codec.scan import fields_of_pattern, pattern_in_fields
+from kvstore.parsing.glob import KeyPattern
 
 CURSOR_FORMAT: Final = 1
 PINNED_CURSOR_FORMAT: Final = 2

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from kvstore.cluster.partition.counts import default_partitions
+from kvstore.cluster.partition.ranges import default_partitions
 from kvstore.errors import ConfigurationError
 from kvstore.local.certs import client_command, is_secure, user_given_settings
 from kvstore.local.ports import consecutive_ports, free_ports

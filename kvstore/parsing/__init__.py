@@ -1,1 +1,1 @@
-"""Parses what users type: addresses, sizes, times and lists. Suggests fixes for typos."""
+"""Parses what users type: addresses, sizes, times, lists and globs. Suggests fixes for typos."""

@@ -5,7 +5,6 @@ from itertools import product
 import pytest
 
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.glob import PATTERN_BYTES_MAX, Glob, KeyPattern
 from kvstore.codec.scan import (
     MATCHING_STEPS_MAX,
     Page,
@@ -14,6 +13,7 @@ from kvstore.codec.scan import (
     encode_scan,
     matching_page,
 )
+from kvstore.parsing.glob import PATTERN_BYTES_MAX, Glob, KeyPattern
 from tests.support.globs import TOKENS, matches
 
 NAMES = [b"".join(each) for n in range(4) for each in product((b"a", b"b", b"*", b"\n"), repeat=n)]

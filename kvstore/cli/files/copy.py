@@ -72,7 +72,7 @@ def _copy(options: Options, args: Namespace) -> None:
 
 
 def _warn_of_a_missing_slash(source: bytes, target: bytes | None) -> None:
-    """Points out a slash at the end of only one prefix, which would vanish or double in each key."""
+    """Points out a slash that ends only one prefix, and would vanish or double in each key."""
     if target is None:
         return
     for flag, prefix, other in (("--prefix", source, target), ("--to-prefix", target, source)):

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 
 from kvstore.cluster.levels import SCAN_PATTERNS
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.glob import PATTERN_BYTES_MAX, KeyPattern, parse_glob
 from kvstore.codec.routing import partition_for, routing_key
 from kvstore.codec.scan import prefix_end
 from kvstore.codec.tokens import Cursor, decode_cursor
@@ -19,6 +18,7 @@ from kvstore.operations.arguments import (
     checked_limit,
     optional_bytes,
 )
+from kvstore.parsing.glob import PATTERN_BYTES_MAX, KeyPattern, parse_glob
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages

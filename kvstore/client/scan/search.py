@@ -10,7 +10,7 @@ from math import inf
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.scan.ranges import parse_range
 from kvstore.client.scan.scan import begin_scan, only_key
-from kvstore.codec.glob import KeyPattern
+from kvstore.parsing.glob import KeyPattern
 
 
 @dataclass(frozen=True, slots=True)

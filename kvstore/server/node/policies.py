@@ -10,9 +10,9 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import NodeId, ReplicaId
-from kvstore.cluster.partition.counts import default_partitions
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings
 from kvstore.cluster.partition.placement import initial_map
+from kvstore.cluster.partition.ranges import default_partitions
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.lease import LeaseConfig
 from kvstore.codec.routing import hash64

@@ -11,8 +11,8 @@ from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Stale
 from kvstore.client.gateway_hooks import KeySearch, search_keys
 from kvstore.client.scan import scan as scan_module
 from kvstore.codec import scan as scan_codec
-from kvstore.codec.glob import PATTERN_BYTES_MAX, KeyPattern
 from kvstore.gateways.redis.tree.layout import GARBAGE, LEASES, PAGES, REGISTRY
+from kvstore.parsing.glob import PATTERN_BYTES_MAX, KeyPattern
 from kvstore.security.access import Role
 from tests.simulation.stage import a_stage
 from tests.simulation.users import make_users

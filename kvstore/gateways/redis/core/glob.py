@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.codec.glob import Glob, parse_glob
 from kvstore.gateways.redis.core.replies import LimitExceeded
+from kvstore.parsing.glob import Glob, parse_glob
 
 PATTERN_BYTES_MAX: Final = 4096
 

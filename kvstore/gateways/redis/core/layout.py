@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from kvstore.codec.glob import PATTERN_BYTES_MAX, KeyPattern, parse_glob
+from kvstore.parsing.glob import PATTERN_BYTES_MAX, KeyPattern, parse_glob
 
 PREFIX_DEFAULT: Final = b"redis/"
 DATABASES: Final = 16

@@ -21,10 +21,10 @@ from pydantic import (
     model_validator,
 )
 
-from kvstore.cluster.partition.counts import DEFAULT_PARTITIONS_MIN
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, WEIGHT_MAX
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
 from kvstore.cluster.partition.printable import is_printable
+from kvstore.cluster.partition.ranges import DEFAULT_PARTITIONS_MIN
 from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, VALUE_BYTES_MAX_DEFAULT, Limits
 from kvstore.parsing.values import checked_address, parse_duration, parse_size, split_list
 from kvstore.security.tls import Tls

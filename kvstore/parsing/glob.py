@@ -1,10 +1,6 @@
 """Glob patterns with Redis's rules: `*`, `?`, `[a-z]`, `[^a]`, and `\\` to escape.
 
 A pattern matches a whole name, byte by byte, and `*` also matches a slash.
-
-```
-key pattern    u32 offset | glob
-```
 """
 
 from __future__ import annotations
@@ -12,10 +8,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from functools import lru_cache
-from struct import Struct
 from typing import Final
-
-from kvstore.codec.byteslist import CodecError
 
 PATTERN_BYTES_MAX: Final = 512
 """The limit for a pattern of a scan. Compiling it, or matching the longest key, takes a few
@@ -23,7 +16,6 @@ milliseconds at most."""
 
 _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?(.)", re.DOTALL)
 _CLASS_ITEM: Final = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
-_OFFSET: Final = Struct("<I")
 _STEPS_PER_START: Final = 8
 """What it costs to try a piece at one position, in comparisons of a byte."""
 
@@ -103,18 +95,3 @@ class KeyPattern:
     def matches(self, key: bytes) -> bool:
         """Returns whether the whole stored `key` matches."""
         return parse_glob(self.glob).matches(key, self.offset) is not None
-
-
-def fields_of_pattern(pattern: KeyPattern | None) -> list[bytes]:
-    """Returns the fields to add to a list of a request or cursor: one for a pattern, or none."""
-    return [] if pattern is None else [_OFFSET.pack(pattern.offset) + pattern.glob]
-
-
-def pattern_in_fields(fields: list[bytes | None]) -> KeyPattern | None:
-    """Decodes the result of `fields_of_pattern`. Raises CodecError."""
-    if not fields:
-        return None
-    data = fields[0] or b""
-    if len(fields) > 1 or not 0 < len(data) - _OFFSET.size <= PATTERN_BYTES_MAX:
-        raise CodecError(f"a pattern has an offset, and 1 to {PATTERN_BYTES_MAX} bytes")
-    return KeyPattern(data[_OFFSET.size :], _OFFSET.unpack_from(data)[0])
