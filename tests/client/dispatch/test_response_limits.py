@@ -10,7 +10,7 @@ from kvstore import AsyncClient, Receipt, Stale, Touch
 from kvstore.codec.byteslist import decode_optional_list, encode_optional_list
 from kvstore.codec.limits import Limits
 from kvstore.codec.read_level import split_bound, with_bound
-from kvstore.errors import OutcomeUnknown, ResourceExhausted
+from kvstore.errors import OutcomeUnknown, RequestTooLarge, ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import FakeCluster, FakeNode
@@ -158,7 +158,7 @@ async def test_a_write_that_alone_exceeds_the_byte_budget_fails_without_its_neig
         *(kv.append(small, "s") for _ in range(3)),
         return_exceptions=True,
     )
-    assert [type(each) for each in outcomes[3:5]] == [ResourceExhausted] * 2
+    assert [type(each) for each in outcomes[3:5]] == [RequestTooLarge] * 2
     assert await kv.get(small) == b"ssssss"
 
 
