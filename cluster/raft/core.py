@@ -405,7 +405,10 @@ class Raft:
         state.persisted_number = number
         self._log.on_persisted(number)
         leader = self._roles.leader
-        if leader is not None and self._log.persisted > self._log.commit:
+        if leader is None:
+            if state.role is Role.CANDIDATE:
+                self._roles.on_vote_persisted()
+        elif self._log.persisted > self._log.commit:
             # No step-down can be due afterwards: a leader's removal does not wait for its own disk,
             # so only a peer's response can commit it.
             leader.advance_commit()

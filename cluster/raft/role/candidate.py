@@ -27,7 +27,7 @@ class Candidate:
         self._votes: dict[MemberId, bool] = {state.replica: True}
 
     def request_votes(self, *, handover: bool = False) -> VoteResult:
-        """Requests votes or pre-votes, depending on the role. A sole voter wins immediately.
+        """Requests votes or pre-votes, depending on the role, and returns the tally.
 
         The candidate's own configuration decides which votes count (4.1). Its own vote does not
         count if it is no longer in that configuration.
@@ -42,12 +42,13 @@ class Candidate:
                     state.replica, peer, term, log.last_index, log.last_term, pre_vote, handover
                 )
             )
-        return self._tally()
+        return self.tally()
 
     def record_vote(self, voter: MemberId, granted: bool) -> VoteResult:
         """Counts one response and returns the tally. Only a voter's first response counts."""
         self._votes.setdefault(voter, granted)
-        return self._tally()
+        return self.tally()
 
-    def _tally(self) -> VoteResult:
+    def tally(self) -> VoteResult:
+        """Returns the result of the votes that are counted so far."""
         return tally(self._state.configuration, self._votes)

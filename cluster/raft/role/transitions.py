@@ -158,6 +158,11 @@ class Roles:
         self._candidate = Candidate(state)
         self._on_vote_result(self._candidate.request_votes(handover=handover))
 
+    def on_vote_persisted(self) -> None:
+        """Lets a sole voter take the lead, once its own vote is on disk."""
+        if self._candidate is not None:
+            self._on_vote_result(self._candidate.tally())
+
     def _on_vote_result(self, tally: VoteResult) -> None:
         """Acts on the votes counted so far: a lost campaign ends, a won pre-vote starts the real
         election, and a won election makes this replica the leader."""
@@ -167,7 +172,8 @@ class Roles:
         elif tally is VoteResult.WON:
             if state.role is Role.PRE_CANDIDATE:
                 self._become_candidate()
-            else:
+            elif not state.has_unpersisted_vote:
+                # Before that, a crash would erase the term, which another replica could then win.
                 self._candidate = None
                 state.set_leader(Role.LEADER, state.replica)
                 self.leader = Leader(state)

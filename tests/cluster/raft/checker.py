@@ -77,10 +77,8 @@ class Checker:
             assert not raft.status().is_installing, "a candidate is installing a snapshot"
         if member.led_term == bundle.term:  # also if it has just stepped down with a commit
             self._check_commit(cluster, member, bundle)
-        if raft.configuration.all_voters != {member.replica}:
-            # A single voter may lead a term again after a crash, if no peer saw that term.
-            for entry in bundle.entries:
-                self._check_log_matching(member, entry)
+        for entry in bundle.entries:
+            self._check_log_matching(member, entry)
         if bundle.must_sync:
             changed = bundle.entries or bundle.hard_state or bundle.snapshot
             assert changed, "nothing to sync"

@@ -626,3 +626,24 @@ def test_pending_reads_are_confirmed_by_the_remaining_voters_after_a_removal(
     assert solo.raft.configuration == members(voters)
     states = [read for bundle in solo.bundles[since:] for read in bundle.read_states]
     assert states == [ReadState(1, Index(1))]
+
+
+@pytest.mark.parametrize("is_change_persisted", [False, True])
+def test_a_new_sole_voter_leads_only_once_its_vote_is_persisted(is_change_persisted) -> None:
+    """A crash would erase the term, and the outgoing voter could win it with this one's vote."""
+    joint = members(voters=[1], outgoing=[2])
+    solo = Solo(group=joint, terms=[1], commit=1)
+    leaving = membership_entry(2, 1, members(voters=[1]))
+    solo.raft.step(AppendRequest(TWO, ME, Term(1), Index(1), Term(1), Index(1), (leaving,)))
+    change_bundle = solo.take()
+    if is_change_persisted:
+        solo.raft.on_persisted(change_bundle.number)
+    for _ in range(100):
+        solo.raft.tick()
+    vote = solo.take()
+    assert (vote.role, vote.term) == (Role.CANDIDATE, 2)
+    if not is_change_persisted:
+        solo.raft.on_persisted(change_bundle.number)
+    assert solo.role() is Role.CANDIDATE
+    solo.raft.on_persisted(vote.number)
+    assert (solo.role(), solo.raft.term) == (Role.LEADER, 2)

@@ -223,9 +223,11 @@ def test_a_response_of_an_older_term_confirms_no_read() -> None:
 def test_a_single_voter_serves_reads_at_once_after_its_first_commit() -> None:
     solo = Solo(1)
     solo.raft.tick()
+    solo.raft.on_persisted(solo.take().number)
     solo.raft.read_index(1)
-    assert solo.take().read_states == (), "its first entry is not committed"
-    solo.raft.on_persisted(1)
+    first = solo.take()
+    assert first.read_states == (), "its first entry is not committed"
+    solo.raft.on_persisted(first.number)
     assert solo.take().read_states == (ReadState(1, solo.raft.commit),)
     solo.raft.read_index(2)
     assert solo.take().read_states == (ReadState(2, solo.raft.commit),)

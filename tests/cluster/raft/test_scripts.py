@@ -65,7 +65,7 @@ def test_unexpected_output_is_an_error_that_names_file_line_and_command(
     with pytest.raises(AssertionError) as caught:
         run_script(written(tmp_path, text))
     assert "a.txt:5: > tick 1\n" in str(caught.value)
-    assert "\n-1: term 0 => 7\n+1: role FOLLOWER => LEADER, term 0 => 1" in str(caught.value)
+    assert "\n-1: term 0 => 7\n+1: role FOLLOWER => CANDIDATE, term 0 => 1" in str(caught.value)
 
 
 def test_rewriting_replaces_the_outputs_and_nothing_else(
@@ -85,7 +85,7 @@ def test_rewriting_does_not_hide_a_safety_violation(
 ) -> None:
     """The script starts two single-voter groups, so term 1 has two leaders."""
     monkeypatch.setenv(REWRITE, "1")
-    text = "> group 1\n> add 1\n> group 2\n> add 2\n> tick 1..2\n> ready 1\n> ready 2\n"
+    text = "> group 1\n> add 1\n> group 2\n> add 2\n> tick 1..2\n> stabilize\n"
     path = written(tmp_path, text)
     with pytest.raises(AssertionError, match="1 and 2 both lead term 1"):
         run_script(path)

@@ -227,14 +227,6 @@ def voters_of(replica: Replica) -> JointVoters:
     return (configuration.voters,)
 
 
-def is_sole_voter(replica: Replica) -> bool:
-    """Returns whether `replica` is the only voter.
-
-    Such a replica may forget a term that no other replica has seen, and enter that term again.
-    """
-    return all(len(voters) <= 1 for voters in voters_of(replica))
-
-
 class CheckerHooks:
     """Calls the hooks of the invariant checkers. An exception from a hook ends the run.
 

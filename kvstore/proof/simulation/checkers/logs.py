@@ -17,7 +17,6 @@ from kvstore.proof.simulation.checkers.checker import (
     ObservedNode,
     ReplicaChange,
     ReplicaChecker,
-    is_sole_voter,
 )
 from kvstore.server.replica.log.log_store import LogStore
 from kvstore.system.environment import GroupMessage
@@ -59,7 +58,7 @@ class LogMatching(ReplicaChecker):
 
     def on_change(self, change: ReplicaChange) -> None:
         """Checks the entries that were added to the log."""
-        if change.entries and not is_sole_voter(change.replica):
+        if change.entries:
             before = change.replica.log.term(Index(change.entries[0].index - 1))
             self._check(change.group, before, change.entries, change.location)
 

@@ -300,9 +300,12 @@ def test_reading_status_and_has_ready_has_no_side_effects() -> None:
 def test_a_single_voter_commits_alone_but_only_after_persisting() -> None:
     solo = Solo(1)
     solo.raft.tick()
-    assert solo.raft.role is Role.LEADER
+    vote = solo.take()
+    assert vote.hard_state == HardState(Term(1), ME, Index(0))
+    assert vote.role is Role.CANDIDATE
+    solo.raft.on_persisted(vote.number)
     one = solo.take()
-    assert one.hard_state == HardState(Term(1), ME, Index(0))
+    assert one.role is Role.LEADER
     assert solo.raft.commit == 0
     solo.raft.on_persisted(one.number)
     assert solo.raft.commit == 1
