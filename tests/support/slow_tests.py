@@ -33,6 +33,7 @@ NEED_LARGE_PACKAGES = frozenset(
         "hosts/test_cancel_scopes.py",
         "hosts/test_hosts.py",
         "http/test_connection.py",
+        "http/test_listing.py",
         "http/test_unsent_body.py",
         "http/test_users.py",
         "process/test_traces.py",
