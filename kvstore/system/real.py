@@ -327,6 +327,7 @@ class ThreadWorker:
             _schedule_as_batch()
         while (run := self._queue.get()) is not None:
             run()
+            del run  # or an idle thread would keep the data of its last job
 
 
 def _schedule_as_batch() -> None:

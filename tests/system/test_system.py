@@ -8,6 +8,7 @@ import fcntl
 import os
 import sys
 import threading
+import weakref
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
@@ -19,6 +20,7 @@ from hypothesis import strategies as st
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.system.environment import Clock, File, FileSystem, Worker
 from kvstore.system.real import SystemClock, SystemFileSystem, ThreadWorker
+from tests.support.waiting import block_until
 
 
 @pytest.fixture(params=["system", "memory"])
@@ -595,3 +597,12 @@ async def test_only_the_threads_of_a_pool_give_way_to_the_event_loop(threads_max
     assert await policy == (os.SCHED_BATCH if is_batch else usual)
     worker.close()
     assert os.sched_getscheduler(0) == usual
+
+
+async def test_an_idle_thread_does_not_keep_its_last_job(worker: Worker) -> None:
+    def job() -> None: ...
+
+    reference = weakref.ref(job)
+    await run(worker, job)
+    del job
+    await asyncio.to_thread(block_until, lambda: reference() is None, within_s=30)

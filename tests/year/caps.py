@@ -24,6 +24,8 @@ CAPS = (
         "reference/settings.md",
         "cached log entries",
     ),
+    # The older generation ends with a whole batch, whose size depends on the machine's load.
+    Cap("length HeaderCache._old", 500, "reference/settings.md", "cached record headers"),
     Cap(r"length RunIndex\..*", 3000, "reference/settings.md", "until a segment is released"),
 )
 
