@@ -28,7 +28,8 @@ BLOCKS = [
 @pytest.fixture(scope="module")
 def endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A cluster in which nothing was written before this module: pages show revisions."""
-    with LocalCluster(nodes=1, data_dir=tmp_path_factory.mktemp("cluster")) as cluster:
+    folder = tmp_path_factory.mktemp("cluster")
+    with LocalCluster(nodes=1, partitions=16, data_dir=folder) as cluster:
         yield cluster.endpoints
 
 

@@ -158,7 +158,7 @@ def test_invalid_cluster_options_are_refused_and_create_no_cluster(
     ("options", "kept"),
     [
         (("--nodes", "5"), "nodes 3, not 5"),
-        (("--partitions", "8"), "partitions 6, not 8"),
+        (("--partitions", "8"), "partitions 16, not 8"),
         (("--replicas", "1"), "replicas 3, not 1: leave that out, and use `kvstore configure"),
         (("--base-port", "7001"), "base-port"),
     ],

@@ -27,7 +27,7 @@ from kvstore.datatools.archive import recorder as recorder_module
 from kvstore.datatools.archive.names import Cause, format_time
 from kvstore.datatools.archive.recorder import Recorder, Schedule
 from kvstore.datatools.archive.store import DirectoryStore
-from kvstore.datatools.archive.timeline import Gap, Period
+from kvstore.datatools.archive.timeline import Gap, Period, Timeline
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import HOST
 from kvstore.local.ports import free_ports
@@ -406,7 +406,8 @@ async def test_a_running_backup_notices_at_once_that_its_base_was_deleted(
 ):
     monkeypatch.setattr(recorder_module, "BEAT_S", 0.05)
     source.put("key", "value")
-    async with recording(clusters[0], folder) as (_kv, _store, recorder):
+    async with recording(clusters[0], folder) as (_kv, store, recorder):
+        await eventually(lambda: (head := Timeline(store).head) and head.base)
         (base,) = folder.glob("bases/*.backup")
         base.unlink()
         await eventually(lambda: recorder.metrics().failures_total)
