@@ -25,7 +25,7 @@ import tempfile
 import textwrap
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -460,35 +460,48 @@ def _run(*command: str, lock: int | None = None, cwd: str | None = None) -> str:
     variables["PIP_REQUIRE_HASHES"] = "0"  # pip has no option that overrides its settings file
     if not os.access(_cache_folders()[0], os.W_OK):
         variables["UV_NO_CACHE"] = "1"  # unlike pip, uv fails if its cache is read-only
-    try:
-        process = subprocess.Popen(  # noqa: S603 - interpreters and installers
-            command,
-            cwd=cwd,
-            env=variables,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            errors="replace",
-            pass_fds=() if lock is None else (lock,),
-            start_new_session=True,
-        )
-    except OSError as problem:
-        if problem.errno not in (errno.ENOENT, errno.ENOTDIR, errno.EACCES, errno.ENOEXEC):
-            raise  # this says nothing about the program
-        raise _StepFailed(problem.strerror) from None
-    with process:
+    with ExitStack() as stack:
+        try:
+            with _ctrl_c_deferred():  # until the process is sure to be ended
+                process = subprocess.Popen(  # noqa: S603 - interpreters and installers
+                    command,
+                    cwd=cwd,
+                    env=variables,
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.PIPE,
+                    text=True,
+                    errors="replace",
+                    pass_fds=() if lock is None else (lock,),
+                    start_new_session=True,
+                )
+                stack.callback(_kill_if_running, stack.enter_context(process))
+        except OSError as problem:
+            if problem.errno not in (errno.ENOENT, errno.ENOTDIR, errno.EACCES, errno.ENOEXEC):
+                raise  # this says nothing about the program
+            raise _StepFailed(problem.strerror) from None
         try:
             output, errors = process.communicate(timeout=_STEP_S_MAX)
         except subprocess.TimeoutExpired:
             raise _StepFailed(f"it took more than {_STEP_S_MAX // 60} minutes") from None
-        finally:
-            if process.returncode is None:
-                os.killpg(process.pid, signal.SIGKILL)  # pip works in a second process
-                process.wait()
     if process.returncode:
         raise _StepFailed(_reason(errors) or f"exit code {process.returncode}")
     return output.strip()
+
+
+@contextmanager
+def _ctrl_c_deferred() -> Iterator[None]:
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
+def _kill_if_running(process: subprocess.Popen[str]) -> None:
+    if process.returncode is None:
+        os.killpg(process.pid, signal.SIGKILL)  # pip works in a second process
+        process.wait()
 
 
 def _reason(errors: str) -> str:

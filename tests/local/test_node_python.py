@@ -182,6 +182,21 @@ def test_ctrl_c_ends_all_processes_of_the_installer_and_leaves_nothing(machine):
     assert machine.environments == []
 
 
+def test_ctrl_c_just_as_a_program_starts_ends_that_program(monkeypatch):
+    started = []
+
+    class Interrupted(subprocess.Popen):
+        def __init__(self, *arguments, **options):
+            super().__init__(*arguments, **options)
+            started.append(self)
+            signal.pthread_kill(threading.get_ident(), signal.SIGINT)
+
+    monkeypatch.setattr(subprocess, "Popen", Interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        node_python._run("sleep", "60")
+    assert started[0].returncode == -signal.SIGKILL
+
+
 @pytest.mark.parametrize("lost", ["ready", "bin/python3.14", "lib/python3.14/site-packages/a.pth"])
 def test_an_unfinished_or_damaged_environment_is_built_again(machine, lost):
     prepare_nodes()

@@ -9,7 +9,7 @@ pytestmark = pytest.mark.process
 
 
 def test_a_spread_separates_the_partitions_of_three_hot_hash_tags():
-    with LocalCluster(partitions=9) as cluster, Client(cluster.endpoints, timeout_s=60) as kv:
+    with LocalCluster(partitions=16) as cluster, Client(cluster.endpoints, timeout_s=60) as kv:
         preferred = kv.spread_leaders().preferred
         places = {kv.locate(f"{{t{n}}}").partition: f"{{t{n}}}" for n in range(100)}
         tags = dict([(each, tag) for each, tag in places.items() if preferred[each] == "n1"][:3])

@@ -606,3 +606,4 @@ async def test_an_idle_thread_does_not_keep_its_last_job(worker: Worker) -> None
     await run(worker, job)
     del job
     await asyncio.to_thread(block_until, lambda: reference() is None, within_s=30)
+    worker.close()
