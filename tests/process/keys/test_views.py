@@ -99,16 +99,16 @@ WRITES = {
     "delete_range": (lambda w, c: w.delete_range(prefix=c.a), None),
     "touch": (lambda w, c: w.touch(c.a, 500), b"[1]"),
     "increment": (lambda w, c: w.increment(c.new), b"1"),
-    "append": (lambda w, c: w.append(c.new, "x"), b"x"),
+    "append": (lambda w, c: w.append(c.new, b"x"), b"x"),
     "put_many": (lambda w, c: w.put_many({c.a: c.two}), b"[2]"),
     "delete_many": (lambda w, c: w.delete_many([c.a]), None),
     "update": (lambda w, c: w.update(c.a, lambda old: c.two if old == c.one else 0), b"[2]"),
     "apply": (lambda w, c: w.apply(Put(c.a, w.encode(c.two))), b"[2]"),
-    "do": (lambda w, c: w.do(Put(c.a, "[2]")), b"[2]"),
+    "do": (lambda w, c: w.do(Put(c.a, b"[2]")), b"[2]"),
     "expect": (lambda w, c: w.expect(c.a, b"[1]"), b"[1]"),
     "transaction": (
         lambda w, c: w.transaction(
-            [Compare.value(c.a, "==", w.encode(c.one))], [Put(c.a, "[2]"), Get(c.a)]
+            [Compare.value(c.a, "==", w.encode(c.one))], [Put(c.a, b"[2]"), Get(c.a)]
         ),
         b"[2]",
     ),
