@@ -47,9 +47,13 @@ def test_a_sent_entry_that_differs_from_the_log_is_found() -> None:
         checker.on_send(FakeNode(ONE), TWO, [(GROUP, request)])
 
 
-def test_a_sole_voter_may_reuse_a_term_with_different_entries() -> None:
-    checker = LogMatching()
-    for data in (b"a", b"b"):
+def test_a_sole_voter_that_reuses_a_term_with_different_entries_is_found() -> None:
+    def append(data):
         alone = ObservedReplica(ONE)
         alone.replica.core.configuration = Configuration(frozenset({ONE}))
         checker.on_change(alone.change(log=[entry(1, 1, data)]))
+
+    checker = LogMatching()
+    append(b"a")
+    with pytest.raises(Violation, match="two entries 1 of term 1 differ"):
+        append(b"b")
