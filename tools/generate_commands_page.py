@@ -88,7 +88,7 @@ def _markdown(text: str) -> str:
     for quoted, words in enumerate(" ".join(text.split()).split("`")):
         for index, part in enumerate(["", words] if quoted % 2 else _LITERAL.split(words)):
             if index % 2 == 0:
-                converted.append(re.sub(r"[\\*<$]|\b_|_\b", r"\\\g<0>", part))
+                converted.append(re.sub(r"[\\*<$]|\[(?=\^)|\b_|_\b", r"\\\g<0>", part))
             elif part.startswith("docs/"):
                 converted.append(f"[{part}](../{part.removeprefix('docs/')})")
             else:
