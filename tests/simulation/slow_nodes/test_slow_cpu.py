@@ -6,6 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from kvstore.cli.admin.status_summary import problems
+from kvstore.client.admin.health import node_state
 from kvstore.cluster.links import LinkMeter
 from kvstore.dashboard.page_state import _count_replicas, _node_record
 from tests.simulation.slow_nodes.test_slow_disks import nothing_moves, take_a_snapshot
@@ -47,7 +48,8 @@ def test_leaders_leave_evenly_and_return_when_the_cpu_is_back(victim):
         [problem] = problems(status)
         assert problem.startswith(f"{machine.name} should not lead: it is short of CPU")
         card = _node_record(status, status.nodes[victim], None, _count_replicas(status))
-        assert (card["state"], "short of CPU" in card["notes"][0]) == ("unfit", True)
+        assert node_state(status, status.nodes[victim]) == "unfit"
+        assert "short of CPU" in card["notes"][0]
         assert machine.running.metric_sources.this_node.is_short_of_cpu()
         operator.admin.run(take_a_snapshot(operator.kv))
         machine.cpu.share = None
