@@ -3,6 +3,8 @@ leader itself cannot persist a vote."""
 
 from __future__ import annotations
 
+import pytest
+
 from kvstore.cluster.fitness.stuck_disk import DiskTimeout
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.server.replica.requests import SectionStatus
@@ -48,3 +50,22 @@ def test_a_stuck_leader_serves_reads_if_a_followers_disk_hangs_too() -> None:
     world, leader, others = settled()
     stuck(world, [leader, others[0]])
     assert_reads_are_served(world, leader)
+
+
+@pytest.mark.xfail(
+    raises=AssertionError,
+    reason="the successor has entered a later term, which deposes the leader once it is persisted",
+)
+def test_a_leader_stays_when_a_successor_recovers_whose_disk_hung_in_the_handover() -> None:
+    world, leader, (successor, _) = settled()
+    worker, core = world.members[successor].worker, world.members[leader].host.replicas[GROUP].core
+    term = core.term
+    worker.is_holding = True
+    world.members[leader].host.transfer_leadership(GROUP, successor)
+    world.tick(4 * RAFT.election_ticks_max)
+    if core.term != term:
+        pytest.fail("the leader was deposed before the disk recovered")
+    worker.is_holding = False
+    worker.release()
+    world.tick(RAFT.election_ticks_max)
+    assert core.term == term
