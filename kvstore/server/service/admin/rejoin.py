@@ -182,13 +182,15 @@ class RejoinService:
             raise Unavailable("the meta group is changing its members")
 
     async def _fetch_leader_statuses(self, cluster_map: ClusterMap, excluded: NodeInfo) -> Leaders:
-        """Polls all nodes except `excluded`, and returns the leader and status of each group whose
-        leader responds."""
-        others = [
-            each
+        """Polls the nodes other than `excluded`, and returns the leader and status of each group
+        whose leader responds."""
+        # Waiting for a silent node could use up the time that other decisions have left this one.
+        is_silent = self._this_node.host.admission.is_silent
+        addresses = [
+            each.address
             for each in cluster_map.nodes
             if each.replica not in (excluded.replica, self._this_node.me)
+            and not is_silent(each.replica)
         ]
-        addresses = [node.address for node in others]
         responses = await try_call_nodes(self._open_channel, addresses, STATUS, pb.StatusRequest())
         return leaders_in([self._own_status(), *filter(None, responses)])
