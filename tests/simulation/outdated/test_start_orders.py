@@ -135,6 +135,11 @@ def write_where_possible(site, step, *, changes):
     return acknowledged
 
 
+def has_majority(machines, partition):
+    replicas = {*machines[0].host.meta.map.replicas_of(partition)}
+    return 2 * len(replicas & {each.replica_id for each in machines}) > len(replicas)
+
+
 def stored_values(site):
     program = site.program(timeout_s=30)
 
@@ -197,12 +202,14 @@ def test_a_rollback_is_recovered_in_any_start_order(case, ages, writers):
             later |= write_where_possible(site, step, changes=changes)
         assert not [each.name for each in site.machines if each.process.advice]
         was_asked = is_asked(site)
+        on_older_branch = {key for key in later if has_majority(older_ones, partition_of(key))}
         keep = "older" if writers == "both, keep older" else "newer"
         plan = recover_from_rollback(site, keep=keep if was_asked else None)
 
         stored, saved = stored_values(site), keys_set_aside(site, plan).keys()
         assert not (was_asked and writers in ("before", "after"))
-        assert common | (later if keep == "older" or not was_asked else set()) <= stored.keys()
+        kept = on_older_branch if keep == "older" else later - on_older_branch
+        assert common | (kept if was_asked else later) <= stored.keys()
         assert recent | later <= stored.keys() | saved
         if keep == "newer" or not was_asked:
             assert recent <= stored.keys()
