@@ -19,7 +19,13 @@ from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, ReplicaId, group_of, partition_of
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.survivor_reports import SurvivingReplica, Survivor, can_elect, newest_replicas
+from kvstore.cluster.survivor_reports import (
+    SurvivingReplica,
+    Survivor,
+    TransactionPart,
+    can_elect,
+    newest_replicas,
+)
 from kvstore.cluster.watermarks import LogProgress, LogStart
 
 _UNKNOWN: Final = LogStart(0, 0)
@@ -114,6 +120,14 @@ class Branches:
                 older = _rolled_back_branch(self._holders[group], node, witness)
                 return _fork_point(older, witness, group)
         return None
+
+    def shared_commits(self, keep: Branch) -> Iterator[TransactionPart]:
+        """Yields the parts of the transactions that dropped copies show as committed before the
+        fork, and so in both branches."""
+        for group, choice in self.choices[keep].items():
+            shared = min([fork.point.index for fork in self._forks[group]], default=0)
+            for copy in choice.dropped.values():
+                yield from [part for part in copy.commits if 0 < part.commit_index <= shared]
 
     def _is_older(self, one: ReplicaId, other: ReplicaId) -> bool:
         return _is_rolled_back(self._nodes[one], self._nodes[other])

@@ -29,6 +29,9 @@ class TransactionPart:
     """The log index of the intent."""
     key: bytes = b""
     """One key of this part of the transaction, to show to the operator."""
+    commit_index: int = 0
+    """Seen from the primary, the index of the entry that has committed the transaction, if the
+    node's release reports it."""
 
 
 @dataclass(frozen=True, slots=True)

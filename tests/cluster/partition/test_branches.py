@@ -9,6 +9,7 @@ import pytest
 
 from kvstore.cluster.branches import Branch
 from kvstore.cluster.ids import META_GROUP, group_of
+from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.recovery import plan_recovery
 from kvstore.cluster.survivor_reports import (
@@ -108,6 +109,37 @@ def test_a_kept_copy_is_saved_if_it_has_a_part_of_a_commit_that_loses():
     witness = replace(witness, copies={**witness.copies, group_of(1): holder})
     (saved,) = plan(older([0], held=[0]), witness, keep=Branch.OLDER).set_aside
     assert (saved.partitions, saved.commits) == ((0, 1), (part,))
+
+
+def with_copy(survivor, partition, **fields):
+    copy = replace(survivor.copies[group_of(partition)], **fields)
+    return replace(survivor, copies={**survivor.copies, group_of(partition): copy})
+
+
+def test_a_dropped_copy_is_saved_with_its_part_of_a_commit_that_is_kept():
+    part = TransactionPart(b"kept", 1, 55)
+    witness = with_copy(newer([0, 1], commits=(part,)), 1, commits=(), intents=(part,))
+    other = replace(older([1]), node=MAP.nodes[1])
+    unwritten = older(held=[0])
+    witness.history.watermarks[2] = witness.history.watermarks[OLDER]
+    other = replace(other, copies={key: other.copies[key] for key in (META_GROUP, group_of(1))})
+    planned = plan(unwritten, other, witness, keep=Branch.OLDER)
+    assert sources(planned) == [NEWER, 2]
+    assert [each.commits for each in planned.set_aside] == [(part,)]
+
+
+@pytest.mark.parametrize(("commit_index", "level"), [*product((0, 50, 51), (LEVEL - 1, LEVEL))])
+def test_a_commit_from_before_the_fork_counts_although_the_kept_primary_has_forgotten_it(
+    commit_index, level
+):
+    part = TransactionPart(b"sale", 1, 45, commit_index=commit_index)
+    rolled_back = with_copy(
+        older(commits=(part,)), 1, commits=(), intents=(replace(part, other=0),)
+    )
+    planned = plan(replace(rolled_back, level=LEVEL), replace(newer([0], held=[0]), level=level))
+    is_applied = (commit_index, level) == (FORK.index, LEVEL)
+    assert planned.forgotten_commits == (part,) * is_applied
+    assert bool(planned.broken) != is_applied
 
 
 def test_keeping_the_older_branch_keeps_the_writes_of_volumes_of_two_older_ages():

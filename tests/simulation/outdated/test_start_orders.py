@@ -35,7 +35,7 @@ gateway with an idle subscriber after it."""
 
 
 def keys_named(prefix):
-    return {f"{prefix}-{number}" for number in range(24)}
+    return [f"{prefix}-{number}" for number in range(24)]
 
 
 def partition_of(key):
@@ -75,18 +75,6 @@ SCENES = [
     if (can_go_on(case) and ages == "two ages") or turn in (number % 5, 5 + number // 2 % 5)
 ]
 """All writers where the older volumes can go on together, and a sample of the rest."""
-ASKS = "the recovery may ask, although only one branch has acknowledged writes"
-LACKS_ORDER = "an order that was unresolved on the older volumes may be missing from the cluster"
-KNOWN_FAILURES = {
-    ("72516-725168943", "two ages", "after"): ASKS,
-    ("863291-863291574", "two ages", "after"): ASKS,
-    ("352-51324", "two ages", "both, keep older"): LACKS_ORDER,
-    ("2653-635412", "two ages", "gateway"): LACKS_ORDER,
-    ("3415-546213", "two ages", "both, keep older"): LACKS_ORDER,
-    ("5142-514263", "two ages", "after"): LACKS_ORDER,
-    ("5142-514263", "two ages", "both, keep older"): LACKS_ORDER,
-    ("53426-534261", "three ages", "both, keep older"): LACKS_ORDER,
-}
 
 
 def sell(site, name, random):
@@ -140,7 +128,7 @@ def write_where_possible(site, step, *, changes):
                 acknowledged.add(key)
 
     async def attempt_all():
-        await asyncio.gather(*map(attempt, sorted(keys_named(f"after-{step}"))))
+        await asyncio.gather(*map(attempt, keys_named(f"after-{step}")))
 
     program.run(attempt_all())
     program.end_process()
@@ -197,10 +185,8 @@ def prepare_volumes(site, older, ages, writers, random):
 
 
 @pytest.mark.parametrize(("case", "ages", "writers"), SCENES)
-def test_a_rollback_is_recovered_in_any_start_order(case, ages, writers, request):
+def test_a_rollback_is_recovered_in_any_start_order(case, ages, writers):
     """`case` has the numbers of the nodes with older volumes, and then the start order."""
-    if reason := KNOWN_FAILURES.get((case, ages, writers)):
-        request.applymarker(pytest.mark.xfail(reason=reason, strict=False))
     older, order = case.split("-")
     with a_site(nodes=len(order), partitions=PARTITIONS, replicas=3) as site:
         machines = {each.name[1]: each for each in site.machines}

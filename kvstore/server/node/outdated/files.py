@@ -29,6 +29,10 @@ OUTDATED_NAME: Final = "outdated"
 _LEFT_BEHIND_NAME: Final = "left-behind"
 _WATERMARKS_BYTES_MAX: Final = 4 << 20
 
+type WriteNote = tuple[int, int, int]
+"""The term and index of a log's last entry that may be a client's write, and the index up to which
+that is known."""
+
 _log: Final = structlog.get_logger("kvstore.node")
 
 
@@ -54,6 +58,7 @@ class SavedWatermarks:
     logs: Mapping[GroupId, LogRuns] | None = None
     """None if an older release has written the file."""
     starts: Mapping[GroupId, tuple[LogStart, ...]] = field(default_factory=dict)
+    writes: Mapping[GroupId, WriteNote] = field(default_factory=dict)
     updates_clocks: bool = True
     """Whether the release that saved these keeps the file `clocks` up to date."""
 
@@ -78,6 +83,7 @@ def read_watermarks(files: FileSystem, log_folder: str) -> SavedWatermarks:
             GroupId(int(group)): tuple(LogStart(*start) for start in each)
             for group, each in fields.get("starts", {}).items()
         },
+        {GroupId(int(group)): tuple(each) for group, each in fields.get("writes", {}).items()},
         updates_clocks=fields.get("updates_clocks", False),
     )
 
@@ -93,6 +99,7 @@ def write_watermarks(files: FileSystem, log_folder: str, saved: SavedWatermarks)
             str(group): [(at.run, at.term, at.index, at.revision) for at in each]
             for group, each in saved.starts.items()
         },
+        "writes": {str(group): each for group, each in saved.writes.items()},
         "updates_clocks": saved.updates_clocks,
     }
     write_file(files, log_folder, WATERMARKS_NAME, encode_with_checksum(fields))

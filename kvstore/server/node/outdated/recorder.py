@@ -100,7 +100,8 @@ class WatermarkRecorder:
     def _current(self) -> SavedWatermarks:
         progress, peers = self._watermarks.progress, {**self._watermarks.by_replica}
         logs, starts = {**self._written.by_group}, {**self._written.starts.by_group}
-        return SavedWatermarks(progress.runs, progress.served_run, peers, logs, starts)
+        writes = {**self._written.writes}
+        return SavedWatermarks(progress.runs, progress.served_run, peers, logs, starts, writes)
 
     def _on_saved(self, saved: SavedWatermarks, outcome: BaseException | None) -> None:
         """Ignores a disk that is full or fails, which the commit log reports."""

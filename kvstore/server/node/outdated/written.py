@@ -16,25 +16,19 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from kvstore.cluster.ids import META_GROUP, GroupId, Index
-from kvstore.cluster.raft.messages import Entry, EntryKind
-from kvstore.cluster.survivor_reports import LastWrite
-from kvstore.codec.command import CLIENT_KINDS, OperationKind, kinds_of
-from kvstore.codec.peer.scrub import is_mark
+from kvstore.cluster.ids import META_GROUP, GroupId
+from kvstore.cluster.raft.messages import Entry
+from kvstore.codec.command import CLIENT_KINDS, kinds_of
 from kvstore.codec.results import CommandOutcome, Results, decode_results
 from kvstore.codec.steps import StepStatus, decode_step_result
 from kvstore.server.node.outdated.files import LogRuns, SavedWatermarks
+from kvstore.server.node.outdated.last_writes import WRITING_STEPS, note_writes
 from kvstore.server.node.outdated.starts import LogStarts
-from kvstore.server.replica.log.log_store import LogStore
 from kvstore.server.replica.startup import ReplayedLogs
 from kvstore.server.storage.apply.applier import BatchWork
 from kvstore.server.storage.state.partition_state import PartitionState
 
 ApplyBatch = Callable[[BatchWork], list[list[bytes]]]
-
-_WRITING_STEPS: Final = bytes((OperationKind.PREPARE, OperationKind.COMMIT))
-_SEARCHED_MAX: Final = 256
-"""How many entries at the end of a log are searched for a client's write."""
 
 
 class WrittenRuns:
@@ -45,6 +39,7 @@ class WrittenRuns:
         self._run = run
         self.by_group: Final[dict[GroupId, LogRuns]] = {}
         self.starts: Final = LogStarts(saved.starts)
+        self.writes: Final = dict(saved.writes)
         self.changes = 0
         """Counts the changes of `by_group` and `starts`."""
         previous_run = saved.runs[-1].id if saved.runs else 0
@@ -72,6 +67,8 @@ class WrittenRuns:
         if before and self.starts.finish(before, work, applied):
             self.changes += 1
         for (state, entries), results in zip(work, applied, strict=False):
+            if entries:
+                self.writes[state.group] = note_writes(self.writes.get(state.group), entries)
             runs = self.by_group.get(state.group) or LogRuns()
             if self._run and runs.written_run == self._run:
                 continue
@@ -110,26 +107,7 @@ def _is_write(kind: int, revision: int, extra: bytes | None) -> bool:
     A transaction counts when it is prepared or committed. Its resolves do not, because nodes
     resolve the transactions from before a rollback by themselves.
     """
-    if kind in _WRITING_STEPS and extra is not None:
+    if kind in WRITING_STEPS and extra is not None:
         step = decode_step_result(extra)
         return step.status is StepStatus.DONE and step.writes > 0
     return revision > 0 and kind in CLIENT_KINDS
-
-
-def last_write(log: LogStore, state: PartitionState) -> LastWrite:
-    """Returns the last entry of `log` that may be a client's write.
-
-    An entry that is compacted, or far from the log's end, counts as one.
-    """
-    index = log.last_index()
-    lowest = max(log.first_index(), index - _SEARCHED_MAX)
-    while index >= lowest and not _may_write(log.entries(index, Index(index + 1), 0)[0]):
-        index = Index(index - 1)
-    is_applied = index <= state.applied_index and not state.intents.transactions_on_keys()
-    return LastWrite(log.term(index), index, is_applied)
-
-
-def _may_write(entry: Entry) -> bool:
-    if not entry.data or entry.kind is not EntryKind.NORMAL or is_mark(entry):
-        return False
-    return any(kind in CLIENT_KINDS + _WRITING_STEPS for kind in kinds_of(entry.data))

@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Final
 
-from kvstore.cluster.ids import GroupId, Index, PartitionId, group_of, partition_of
-from kvstore.cluster.raft.messages import Entry, EntryKind
+from kvstore.cluster.ids import GroupId, Index, PartitionId, group_of
 from kvstore.codec.backup import CHUNK_BYTES, encode_rows
 from kvstore.codec.byteslist import checksum
-from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.record import with_time_left
 from kvstore.codec.scan import Scan
-from kvstore.codec.steps import Resolve, encode_resolve
-from kvstore.codec.watch.events import public_txn_name
 from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
+from kvstore.server.node.recovery.resolves import committed_intents, resolves
 from kvstore.server.replica.host import Host
 from kvstore.server.replica.log.downtime import GRACE_MS
 from kvstore.server.replica.replica import Replica
@@ -74,14 +71,13 @@ class CopyReader:
         replicas: Mapping[GroupId, Replica],
         random: Random,
         estimate_ms: Callable[[GroupId], int],
-        committed: Mapping[tuple[bytes, int], int] | None = None,
+        commits: Iterable[pb.TransactionPart] = (),
     ) -> None:
         """`estimate_ms` returns what a partition's clock would show if it had not stopped.
 
-        `committed` names the prepared transactions that the copies must contain. It maps the public
-        name of each, and a partition, to the index of the last intent that has committed there.
+        `commits` names the parts of prepared transactions that the copies must contain.
         """
-        self._committed = committed or {}
+        self._committed = committed_intents(commits)
         self._estimate_ms = estimate_ms
         self._replicas = replicas
         self._random = random
@@ -156,24 +152,10 @@ class CopyReader:
                     " directory instead"
                 )
             await asyncio.sleep(0)
-        for entry in self._resolves(state):
+        for entry in resolves(state, self._committed):
             apply_batch(self._require_open(copy_id).engine, [(state, [entry])])
             await asyncio.sleep(0)
         return copy_id
-
-    def _resolves(self, state: PartitionState) -> Iterator[Entry]:
-        """Yields the entries that apply the committed intents of `state`. The caller must apply
-        each entry before it asks for the next."""
-        for first in state.intents.transactions_on_keys():
-            txn_id = first.step.id
-            last = self._committed.get((public_txn_name(txn_id), partition_of(state.group)), 0)
-            for intent in list(state.intents.pieces_of(txn_id)) or [first]:
-                if intent.index == last or (intent.step.piece and intent.index < last):
-                    step = encode_resolve(Resolve(txn_id, intent.index, 1))
-                    command = encode_command(bytes([OperationKind.RESOLVE]), [b""], [step])
-                    yield Entry(
-                        Index(state.applied_index + 1), state.term, EntryKind.NORMAL, command
-                    )
 
 
 def _copy_of(state: PartitionState) -> PartitionState:

@@ -38,6 +38,7 @@ from kvstore.security.access_format import decode_access
 from kvstore.server.commitlog.commit_log import LogRecord
 from kvstore.server.control.replica_gc import delete_state
 from kvstore.server.node.datadir.data_directory import DataDirectory
+from kvstore.server.node.recovery.resolves import CommittedIntents, committed_intents, resolves
 from kvstore.server.replica.log.log_records import (
     Bounds,
     RecordKind,
@@ -45,6 +46,7 @@ from kvstore.server.replica.log.log_records import (
     encode_hard_state,
 )
 from kvstore.server.replica.replica import Replica
+from kvstore.server.storage.apply.applier import apply_batch
 from kvstore.server.storage.apply.meta_machine import MetaStateMachine
 from kvstore.server.storage.engine.engine import Engine
 from kvstore.server.storage.state.partition_state import PartitionState
@@ -67,6 +69,8 @@ class RecoveryRewrite:
     term: Term
     committed: frozenset[bytes]
     """The ids of the prepared transactions that the recovery commits."""
+    forgotten_commits: CommittedIntents
+    """The intents that the rewrite applies, because no primary records their commit."""
     starts_history: bool
     """Whether the partitions record their changes at once, as older commands ask."""
 
@@ -81,7 +85,8 @@ class RecoveryRewrite:
             cluster_map, access = decode_map(plan.map), decode_access(plan.access)
         except CodecError as problem:
             raise InvalidArgument(f"the plan is malformed: {problem}") from None
-        return cls(cluster_map, access, Term(plan.term), committed, plan.start_history)
+        forgotten = committed_intents(plan.commits)
+        return cls(cluster_map, access, Term(plan.term), committed, forgotten, plan.start_history)
 
     def check(
         self, directory: DataDirectory, old: ClusterMap | None, replicas: Iterable[Replica]
@@ -118,6 +123,8 @@ class RecoveryRewrite:
             if me in info.replicas:
                 members = Configuration(frozenset(info.members))
                 state = PartitionState(engine, group)
+                for entry in resolves(state, self.forgotten_commits):
+                    apply_batch(engine, [(state, [entry])])
                 fast_forward_partition(
                     state,
                     index,

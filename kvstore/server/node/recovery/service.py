@@ -32,7 +32,7 @@ from kvstore.server.node.datadir.data_directory import DataDirectory
 from kvstore.server.node.datadir.recovery_mark import RecoveryMark, write_recovery_mark
 from kvstore.server.node.dependencies import NodeDependencies
 from kvstore.server.node.outdated.files import SavedWatermarks, is_left_behind, read_watermarks
-from kvstore.server.node.outdated.written import last_write
+from kvstore.server.node.outdated.last_writes import last_write
 from kvstore.server.node.recovery.copies import CopyReader
 from kvstore.server.node.recovery.logged_meta import LoggedMetaState
 from kvstore.server.node.recovery.rewrite import RECOVERY_NUMBER_MAX, RecoveryRewrite
@@ -114,8 +114,7 @@ class RecoveryService:
         def estimate_ms(group: GroupId) -> int:
             return dependencies.clock.wall_ms() - clocks[group].offset_ms if group in clocks else 0
 
-        committed = {(part.name, part.partition_id): part.index for part in commits}
-        return CopyReader(self.replicas, dependencies.random, estimate_ms, committed)
+        return CopyReader(self.replicas, dependencies.random, estimate_ms, commits)
 
     async def survey(self, _request: pb.SurveyRequest, context: Context) -> pb.SurveyResponse:
         """Returns the node's identity, cluster map and users, and the end of each of its logs."""
@@ -232,12 +231,12 @@ class RecoveryService:
         state = replica.state
         revision = 0 if state is None else state.revision
         copy = SurvivingReplica(replica.me, term, index, replica.core.configuration, revision)
-        runs = (saved.logs or {}).get(replica.group)
+        runs, note = (saved.logs or {}).get(replica.group), saved.writes.get(replica.group)
         copy = replace(
             copy,
             written_run=runs.written_run if runs else 0,
             starts=saved.starts.get(replica.group, ()),
-            last_write=None if state is None else last_write(replica.log, state),
+            last_write=None if state is None else last_write(replica.log, state, note),
         )
         if state is None or self.mark is None:
             return copy
@@ -254,9 +253,8 @@ class RecoveryService:
     def _commits(self, state: PartitionState) -> Iterator[TransactionPart]:
         for name, status in state.txn_statuses.transactions():
             for key, index in zip(status.keys, status.intents, strict=True):  # none for an abort
-                yield TransactionPart(
-                    public_txn_name(name), self._partition(key), index, _key_if_readable(key)
-                )
+                partition, shown = self._partition(key), _key_if_readable(key)
+                yield TransactionPart(public_txn_name(name), partition, index, shown, status.index)
 
     def _partition(self, key: bytes) -> PartitionId:
         partitions = 1 if self.meta.map is None else len(self.meta.map.partitions)
