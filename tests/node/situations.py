@@ -12,17 +12,16 @@ from types import SimpleNamespace
 
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.lineage import RecoveryRecord
-from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
 from kvstore.codec.limits import Limits
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.map import map_to_wire
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.server.node.joining.discovery import SEARCHING
-from kvstore.server.node.joining.former_peers import FormerPeers
-from kvstore.server.node.joining.founding import FoundingCheck
-from kvstore.server.node.joining.superseded import SupersededCheck
+from kvstore.server.node.lookout.job import Lookout
+from kvstore.server.node.lookout.questions import Questions
 from kvstore.server.node.outdated.guard import OutdatedGuard
+from tests.support.small_maps import a_map
 from tests.support.turns import settled
 
 TICKS_PER_S = 2
@@ -54,22 +53,6 @@ class Situation:
     n3: str = "same"
     n4: str = "silent"
     n5: str = "silent"
-
-
-def a_map(numbers, cluster_id="own", *, epoch=5, unstarted=(), recovery=None, host="n{}:1"):
-    nodes = [NodeInfo(n, f"n{n}", host.format(n), 0 if n in unstarted else n) for n in numbers]
-    return ClusterMap(
-        cluster_id,
-        epoch,
-        tuple(nodes),
-        (PartitionInfo(0, tuple(numbers[:3])),),
-        ClusterSettings(1, 3, 100, 100),
-        next_replica=9,
-        level=3,
-        meta_voters=tuple(numbers[:3]),
-        recovery_index=recovery.index if recovery else 0,
-        recoveries=(recovery,) if recovery else (),
-    )
 
 
 def own_map(situation):
@@ -106,14 +89,12 @@ class FakeNode:
         self.ending = ""
         self.rebuilds_from = []
         self.called = {}
-        self.asked = []
         self._revision = SimpleNamespace(revision=0)
         self.meta = SimpleNamespace(state=self._revision, core=SimpleNamespace(), is_leader=False)
         self.host = SimpleNamespace(
             ticks=0,
             meta=SimpleNamespace(),
             replicas={META_GROUP: self.meta},
-            config=SimpleNamespace(election_ticks_max=TICKS_PER_S),
             admission=SimpleNamespace(reaches_majority=lambda _: not self.situation.cut_off),
             contacts=SimpleNamespace(is_alive=lambda _: not self.situation.cut_off),
             guard=nullcontext(),
@@ -161,7 +142,6 @@ class FakeNode:
         links = SimpleNamespace(set_peers=self._set_called, send=lambda *_: None)
         dependencies = SimpleNamespace(
             files=MemoryFileSystem(),
-            open_channel=self._open_channel,
             open_peer_links=lambda *_: links,
             random=Random(0),
         )
@@ -171,36 +151,33 @@ class FakeNode:
             level=3,
             record_cluster=lambda _level, peers: self.rebuilds_from.extend(peers),
         )
-        member = SimpleNamespace(addresses=dict(enumerate(ADDRESSES.values(), 1)))
+        known = dict(enumerate(ADDRESSES.values(), 1))
         host, peers = self.host, self.peers
-        self.guard = OutdatedGuard(
-            host, peers, directory, settings, dependencies, lambda: UPTIME_S, self._on_removed
+        self.guard = OutdatedGuard(host, peers, directory, settings, dependencies.files)
+        questions = Questions(
+            host, peers, self.guard, settings, known, self._open_channel, lambda: UPTIME_S
         )
-        self._former = FormerPeers(host, peers, member, settings, dependencies)
-        self._founding = FoundingCheck(host, settings, self._open_channel)
-        superseded = SupersededCheck(host, settings, self._open_channel)
-        self._jobs = self._former, self._founding, superseded, self.guard
+        self.lookout = Lookout(questions, dependencies, self._on_removed)
 
     @property
     def refusal(self):
-        return self._former.refusal or self._founding.refusal or self.guard.refusal
+        return self.lookout.refusal or self.guard.refusal
 
     @property
     def warnings(self):
-        return [*self.guard.warnings(), *self._former.warnings(), *self._founding.warnings()]
+        return [*self.guard.warnings(), *self.lookout.findings.warnings]
 
     @property
     def is_founded_by_mistake(self):
-        return self._founding.refusal in self._founding.warnings()
+        return self.lookout.findings.is_founded_by_mistake
 
     async def run(self, ticks):
         """Runs for `ticks`, or until the node ends."""
         for _ in range(ticks):
             if not self.ending:
                 self.host.ticks += 1
-                for job in self._jobs:
-                    job.tick()
-                for _ in range(3):  # a round has several stages
+                self.lookout.tick()
+                for _ in range(3):  # a look has several stages
                     await settled()
 
     def _end(self, ending):
@@ -214,7 +191,6 @@ class FakeNode:
 
     def _open_channel(self, address):
         async def call(_method, request, _timeout_s):
-            self.asked.append(address)
             return self._respond("n1" if address == "elsewhere:1" else address[:2], request)
 
         async def close():

@@ -12,11 +12,9 @@ from kvstore.cluster.addresses import AddressBook
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.server.node.search import AddressSearch
-from tests.support.turns import settled
+from kvstore.server.node.lookout.search import AddressSearch
 
 ONE, TWO, THREE, FOUR = map(ReplicaId, (1, 2, 3, 4))
-PERIOD_TICKS = 24
 
 
 class SearchingNode:
@@ -27,7 +25,6 @@ class SearchingNode:
         self.alive = {ONE}
         self.queried: list[str] = []
         self._maps = maps
-        self._ticks = 0
         addresses = {ONE: "a:1", TWO: "b:1", THREE: "c:1"} | ({FOUR: "d:1"} if leads else {})
         self.book = AddressBook(ONE, addresses, {})
         self.me, self.own_address = ONE, "a:1"
@@ -36,10 +33,8 @@ class SearchingNode:
             cluster_id="c", level=1, voters=(ONE, TWO, THREE), nodes=nodes
         )
         self._host = SimpleNamespace(
-            ticks=0,
             replicas={META_GROUP: SimpleNamespace(is_leader=leads)},
             meta=SimpleNamespace(map=cluster_map),
-            config=SimpleNamespace(election_ticks_max=PERIOD_TICKS),
             contacts=SimpleNamespace(is_alive=self.alive.__contains__),
         )
         self._address_search = AddressSearch(
@@ -71,11 +66,9 @@ class SearchingNode:
 
         return SimpleNamespace(call=call, close=close)
 
-    async def tick(self, count: int = PERIOD_TICKS) -> None:
-        for _ in range(count):
-            self._host.ticks += 1
-            self._address_search.tick()
-        await settled()
+    async def run(self, seconds: int = 1) -> None:
+        for _ in range(seconds):
+            await self._address_search.run()
 
 
 def a_map(cluster_id: str, **addresses: str) -> map_pb2.ClusterMap:
@@ -88,21 +81,21 @@ def a_map(cluster_id: str, **addresses: str) -> map_pb2.ClusterMap:
 
 async def test_one_reachable_address_is_enough_to_find_all_peers() -> None:
     node = SearchingNode({"named:1": a_map("c", n1="a:1", n2="new:2", n3="new:3")})
-    await node.tick()
+    await node.run()
     assert sorted(node.queried) == ["b:1", "c:1", "named:1"]
     assert node.book.candidates() == {TWO: ("new:2", "b:1"), THREE: ("new:3", "c:1")}
 
 
 async def test_addresses_from_another_cluster_are_ignored() -> None:
     node = SearchingNode({"b:1": a_map("another", n2="new:2")})
-    await node.tick()
+    await node.run()
     assert node.book.candidates()[TWO] == ("b:1",)
 
 
 async def test_a_node_in_contact_with_a_majority_does_not_search() -> None:
     node = SearchingNode({})
     node.alive.add(TWO)
-    await node.tick(4 * PERIOD_TICKS)
+    await node.run(5)
     assert node.queried == []
 
 
@@ -110,11 +103,11 @@ async def test_the_leader_asks_the_others_where_a_silent_node_is() -> None:
     """The silent node may not know the leader yet, and has reported its new address only to n2."""
     node = SearchingNode({"b:1": a_map("c", n4="new:4"), "c:1": a_map("c", n4="d:1")}, leads=True)
     node.alive |= {TWO, THREE}
-    await node.tick(4 * PERIOD_TICKS)
+    await node.run(5)
     assert sorted(node.queried) == ["b:1", "c:1"]
     assert node.book.candidates()[FOUR] == ("new:4", "d:1")
     node.alive.add(FOUR)
-    await node.tick(4 * PERIOD_TICKS)
+    await node.run(5)
     assert len(node.queried) == 2
 
 
@@ -122,6 +115,6 @@ async def test_a_node_that_finds_no_peer_logs_the_addresses_that_it_tried() -> N
     node = SearchingNode({})
     with capture_logs() as logs:
         for _ in range(10):
-            await node.tick()
+            await node.run()
     (entry,) = logs
     assert entry["tried"] == ["b:1", "c:1", "named:1"]

@@ -6,6 +6,6 @@ Before the start, `auto_join.py` chooses the case, with what `discovery.py` and 
 `admission.py` asks for a replica id, with what `arrival.py` finds before each attempt of an empty
 node. `cluster_checks.py` compares the settings with the cluster.
 
-While the node runs, `founding.py`, `former_peers.py` and `superseded.py` look for a second cluster,
-and `level_gate.py` keeps entries from an initial node that comes late with an older release.
+While the node runs, `level_gate.py` keeps entries from an initial node that comes late with an
+older release, and `../lookout/` looks for a second cluster.
 """

@@ -8,7 +8,6 @@ and the map does not list it.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -21,8 +20,9 @@ from kvstore.client.transport.channel import (
 )
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.serving import Report, cluster_of_majority, why_not_to_found
 from kvstore.errors import ConfigurationError, KVStoreError
-from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
+from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.server.node.datadir.identity import Identity, read_identity
 from kvstore.server.node.joining.arrival import newest_map
 from kvstore.server.node.settings.settings import NodeSettings
@@ -162,13 +162,12 @@ async def _check_not_foreign(
     settings: NodeSettings, identity: Identity, open_channel: OpenChannel
 ) -> None:
     """Raises ConfigurationError if most initial nodes know this node, but in another cluster."""
-    others = [at for name, at in settings.initial_nodes.items() if name != settings.node_id]
-    responses = await try_call_nodes(open_channel, others, GET_MAP, admin_pb2.GetMapRequest())
+    reports = await fetch_reports(open_channel, other_initial_addresses(settings))
     claims = [
         each
-        for each in responses
-        if each is not None and each.map.cluster_id != identity.cluster_id
-        if lists_node(each.map, settings.node_id, settings.advertised_address)
+        for each in reports.values()
+        if each.cluster_id != identity.cluster_id
+        if each.nodes.get(settings.node_id) == settings.advertised_address
     ]
     if cluster_id := cluster_of_majority(claims, len(settings.initial_nodes)):
         raise ConfigurationError(
@@ -180,46 +179,29 @@ async def _check_not_foreign(
         )
 
 
-def lists_node(cluster_map: map_pb2.ClusterMap, node_id: str, address: str) -> bool:
-    """Returns whether `cluster_map` has the node `node_id` at `address`."""
-    return any((node.node_id, node.address) == (node_id, address) for node in cluster_map.nodes)
-
-
-def cluster_of_majority(responses: Sequence[admin_pb2.GetMapResponse], nodes: int) -> str:
-    """Returns the id of the cluster that most of `nodes` nodes run, by their `responses`, or "".
-
-    An empty cluster that still waits for an initial node does not count, because it may have been
-    founded by mistake (founding.py).
-    """
-    counts = Counter(each.map.cluster_id for each in responses)
-    in_use = (each.map.cluster_id for each in responses if not each.is_unused)
-    return next((cluster_id for cluster_id in in_use if 2 * counts[cluster_id] > nodes), "")
-
-
 async def check_no_other_cluster(settings: NodeSettings, open_channel: OpenChannel) -> None:
-    """Raises ConfigurationError if another initial node belongs to a cluster that does not list
-    this new node, or that is still waiting for its initial nodes and has other ones.
+    """Raises ConfigurationError if this new node could found a cluster beside that of another
+    initial node. Nodes that are not up yet are skipped."""
+    reports = await fetch_reports(open_channel, other_initial_addresses(settings))
+    if reason := why_not_to_found(settings.node_id, settings.initial_nodes, reports):
+        raise ConfigurationError(reason)
 
-    Otherwise, if the settings named one old node and two new ones, the new ones would be a majority
-    and would found a second cluster. Clients that know all three nodes would then write to either
-    cluster. Nodes that are not up yet are skipped.
-    """
-    others = [name for name in settings.initial_nodes if name != settings.node_id]
-    addresses = [settings.initial_nodes[name] for name in others]
+
+def other_initial_addresses(settings: NodeSettings) -> list[str]:
+    """Returns the addresses of the initial nodes other than this one."""
+    return [at for name, at in settings.initial_nodes.items() if name != settings.node_id]
+
+
+async def fetch_reports(open_channel: OpenChannel, addresses: Sequence[str]) -> dict[str, Report]:
+    """Asks the nodes at `addresses` which cluster they run. Leaves out those that name none."""
     responses = await try_call_nodes(open_channel, addresses, GET_MAP, admin_pb2.GetMapRequest())
-    for name, response in zip(others, responses, strict=True):
-        known = [] if response is None else [node.node_id for node in response.map.nodes]
-        if known and settings.node_id not in known:
-            raise ConfigurationError(
-                f"initial-nodes names {name}, whose cluster was founded without"
-                f" {settings.node_id} (it"
-                f" has {', '.join(known)}): to join it, start this node with"
-                f" --join {settings.initial_nodes[name]} in place of --initial-nodes"
-            )
-        is_waiting = response is not None and any(node.life for node in response.map.nodes)
-        if response and is_waiting and {*known} != {*settings.initial_nodes}:
-            first = ",".join(f"{node.node_id}={node.address}" for node in response.map.nodes)
-            raise ConfigurationError(
-                f"the cluster of {name} was founded with another list, and waits for this node:"
-                f" start it with --initial-nodes {first}"
-            )
+    return {
+        address: Report(
+            each.map.cluster_id,
+            {node.node_id: node.address for node in each.map.nodes},
+            is_waiting=any(node.life for node in each.map.nodes),
+            is_unused=each.is_unused,
+        )
+        for address, each in zip(addresses, responses, strict=True)
+        if each is not None
+    }

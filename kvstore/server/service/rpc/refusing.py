@@ -48,9 +48,8 @@ class KeyCallGate:
     """Refuses the calls on keys while a recovery or the founding has left two clusters, or while
     the node's data are outdated."""
 
-    def __init__(self, recovery: NodeCheck, founding: NodeCheck, outdated: NodeCheck) -> None:
-        self._recovery = recovery
-        self._founding = founding
+    def __init__(self, clusters: NodeCheck, outdated: NodeCheck) -> None:
+        self._clusters = clusters
         self._outdated = outdated
 
     def guard(self, methods: Methods) -> Methods:
@@ -74,7 +73,7 @@ class KeyCallGate:
         return _refuse(refusal) if refusal else handler.serve(request, context)
 
     def _refusal(self) -> str:
-        return self._recovery.refusal or self._founding.refusal or self._outdated.refusal
+        return self._clusters.refusal or self._outdated.refusal
 
 
 async def _refuse(reason: str) -> None:

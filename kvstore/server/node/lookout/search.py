@@ -15,7 +15,6 @@ they would accept the copy.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -23,22 +22,20 @@ import structlog
 
 from kvstore.client.transport.channel import GET_MAP, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import META_GROUP, ReplicaId
-from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.server.node.peers import Peers
 from kvstore.server.replica.host import Host
 
 _SEARCHES_PER_WARNING: Final = 20
 """The warning that no node responds is repeated after this many failed searches."""
-_SILENT_SEARCH_TIMEOUTS: Final = 4
-"""The election timeouts between the leader's searches for silent nodes, most of which are simply
-down."""
+_LOOKS_PER_SILENT_SEARCH: Final = 5
+"""The leader searches for silent nodes this rarely, because most of them are simply down."""
 
 _log: Final = structlog.get_logger("kvstore.node")
 
 
 class AddressSearch:
-    """Periodically asks other nodes for the current addresses of unreachable peers."""
+    """Asks other nodes for the current addresses of unreachable peers."""
 
     def __init__(
         self,
@@ -52,45 +49,24 @@ class AddressSearch:
         self._peers = peers
         self._configured_addresses = configured_addresses
         self._open_channel = open_channel
-        self._task: asyncio.Task[None] | None = None
+        self._looks = 0
         self._failures = 0
 
-    def tick(self) -> None:
-        """Starts a search if one is due. Call after the host's tick."""
-        cluster_map, config = self._host.meta.map, self._host.config
-        if self._host.ticks % config.election_ticks_max or cluster_map is None:
+    async def run(self) -> None:
+        """Searches if there is a reason to. Call this once a second."""
+        cluster_map, is_heard = self._host.meta.map, self._host.contacts.is_alive
+        self._looks += 1
+        if cluster_map is None:
             return
-        if self._task is not None and not self._task.done():
+        if 2 * sum(map(is_heard, cluster_map.voters)) <= len(cluster_map.voters):
+            await self._search_all_nodes(cluster_map.cluster_id)
             return
-        reachable = sum(map(self._host.contacts.is_alive, cluster_map.voters))
-        if 2 * reachable > len(cluster_map.voters):
-            self._failures = 0
-            silent = self._silent_nodes_to_search(cluster_map)
-            if not silent:
-                return
-            search = self._search_silent_nodes(cluster_map.cluster_id, silent)
-        else:
-            search = self._search_all_nodes(cluster_map.cluster_id)
-        self._task = asyncio.get_running_loop().create_task(search)
-
-    def close(self) -> None:
-        """Cancels the search in progress."""
-        if self._task is not None:
-            self._task.cancel()
-
-    def _silent_nodes_to_search(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
-        """Returns the unresponsive nodes to search for, with their addresses in the map.
-
-        The result is empty unless this node leads the meta group and a search is due.
-        """
-        host = self._host
-        is_time = host.ticks % (_SILENT_SEARCH_TIMEOUTS * host.config.election_ticks_max) == 0
-        if not is_time or not host.replicas[META_GROUP].is_leader:
-            return {}
-        is_heard = host.contacts.is_alive
-        return {
-            node.replica: node.address for node in cluster_map.nodes if not is_heard(node.replica)
-        }
+        self._failures = 0
+        is_due = self._looks % _LOOKS_PER_SILENT_SEARCH == 0
+        if is_due and self._host.replicas[META_GROUP].is_leader:
+            silent = {n.replica: n.address for n in cluster_map.nodes if not is_heard(n.replica)}
+            if silent:
+                await self._search_silent_nodes(cluster_map.cluster_id, silent)
 
     async def _search_silent_nodes(self, cluster_id: str, silent: Mapping[ReplicaId, str]) -> None:
         """Asks the reachable peers whether they know newer addresses for the `silent` nodes."""
