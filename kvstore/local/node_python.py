@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.errors import ConfigurationError
 from kvstore.installing import find_uv, install_command, installer_for, is_pip, needs_ensurepip
+from kvstore.system.signals import ctrl_c_deferred
 
 if TYPE_CHECKING:
     from packaging.requirements import Requirement
@@ -462,7 +463,7 @@ def _run(*command: str, lock: int | None = None, cwd: str | None = None) -> str:
         variables["UV_NO_CACHE"] = "1"  # unlike pip, uv fails if its cache is read-only
     with ExitStack() as stack:
         try:
-            with _ctrl_c_deferred():  # until the process is sure to be ended
+            with ctrl_c_deferred():  # until the process is sure to be ended
                 process = subprocess.Popen(  # noqa: S603 - interpreters and installers
                     command,
                     cwd=cwd,
@@ -487,15 +488,6 @@ def _run(*command: str, lock: int | None = None, cwd: str | None = None) -> str:
     if process.returncode:
         raise _StepFailed(_reason(errors) or f"exit code {process.returncode}")
     return output.strip()
-
-
-@contextmanager
-def _ctrl_c_deferred() -> Iterator[None]:
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-    try:
-        yield
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def _kill_if_running(process: subprocess.Popen[str]) -> None:

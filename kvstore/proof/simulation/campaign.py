@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -16,6 +15,7 @@ from kvstore.proof.simulation.faults import profile_named
 from kvstore.proof.simulation.recovery.run import run_recovery
 from kvstore.proof.simulation.run import run_seed
 from kvstore.proof.simulation.runtime.trace import SeedReport
+from kvstore.system.signals import ctrl_c_deferred
 
 
 @dataclass(slots=True)
@@ -111,11 +111,8 @@ def _start_processes(jobs: int) -> Pool:
     """
     # Start multiprocessing's resource tracker first: starting it would unblock Ctrl-C again.
     resource_tracker.ensure_running()
-    old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-    try:
+    with ctrl_c_deferred():
         return get_context("spawn").Pool(jobs)
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
 
 
 def run_campaign(
