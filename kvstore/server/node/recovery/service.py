@@ -130,10 +130,8 @@ class RecoveryService:
             attempt=self.mark.attempt if self.mark else 0,
             first_attempt=self._first_attempt,
             rolled_back=self.mark is not None and self.mark.is_rolled_back,
-            # Older clients refuse a map with these fields.
-            map=encode_map(replace(cluster_map, recoveries=(), gathered_on=""))
-            if cluster_map
-            else b"",
+            # The plan is built from this map, and the leaders may be gathered on a lost node.
+            map=encode_map(replace(cluster_map, gathered_on="")) if cluster_map else b"",
             recoveries=lineage_to_wire(cluster_map.recoveries if cluster_map else ()),
             level=self.dependencies.level,
             peers=[
