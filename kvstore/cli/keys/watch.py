@@ -93,8 +93,7 @@ def _watch(options: Options, args: Namespace) -> int:
     except asyncio.CancelledError:  # by SIGTERM
         return ExitCode.DONE if args.limit is None else 128 + signal.SIGTERM
     except HistoryGone as problem:
-        words = str(problem).replace("snapshot_and_watch", "kvstore watch --snapshot")
-        raise HistoryGone(words) from problem
+        raise HistoryGone(problem.reason, begin_with="kvstore watch --snapshot") from problem
     return ExitCode.DONE
 
 

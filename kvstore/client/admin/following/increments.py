@@ -51,7 +51,6 @@ from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.snapshot import AsyncSnapshot
 from kvstore.client.snapshot.views import CALLS_MAX, KEYS_AT_ONCE, SnapshotViews
 from kvstore.client.values import value_of
-from kvstore.client.watch.poll import BEGIN_AGAIN
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.watermarks import Watermark
@@ -293,10 +292,9 @@ class Increments:
             await self._changed.catch_up(revisions)
         except HistoryGone as problem:
             await self._require_reached(self.position)
-            reason = str(problem).removesuffix(BEGIN_AGAIN)
             if isinstance(problem, HistoryRolledBack):  # new writes may have hidden that by now
-                raise SourceWentBack(f"the source was rolled back: {reason}") from None
-            raise HistoryGone(reason) from None
+                raise SourceWentBack(f"the source was rolled back: {problem.reason}") from None
+            raise HistoryGone(problem.reason) from None
 
     async def _require_reached(self, since: Position) -> None:
         since.require_same_cluster(await self._cluster_map())
