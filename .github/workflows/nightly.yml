@@ -25,7 +25,6 @@ jobs:
           - chaos-proxies
           - chaos-redis
           - chaos-gateways
-          - chaos-coarse-clocks
           - chaos-races
           - chaos-docker
           - chaos-compose

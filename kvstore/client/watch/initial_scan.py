@@ -168,7 +168,7 @@ class InitialScan:
                     try:
                         async with asyncio.timeout_at(until_s):
                             await self._inbox.wait_for_space()
-                    except TimeoutError:  # a coarse clock may not have reached `until_s` yet
+                    except TimeoutError:
                         return False
                 if loop.time() > until_s:
                     return False

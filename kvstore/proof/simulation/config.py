@@ -18,8 +18,6 @@ from kvstore.server.node.settings.settings import NodeSettings
 PORT: Final = 7001
 DRIFT_PPM: Final = 250_000
 """The maximum clock drift, in ppm."""
-WINDOWS_TICK_S: Final = 1 / 64
-"""The resolution of `time.monotonic` on Windows, up to Python 3.12."""
 _FAULT_PHASE_S: Final = (15.0, 30.0)
 """The range from which the duration of the fault phase is drawn."""
 _OPERATIONS_PER_S: Final = (1, 2, 4, 8)
@@ -80,8 +78,6 @@ class FaultProfile:
     """Messages are constantly lost, duplicated and reordered."""
     drifting_clocks: bool = False
     """The clocks of the nodes run at different rates."""
-    client_tick_s: float = 0.0
-    """The clocks of the clients advance in ticks of this length, as on Windows."""
     busy_share: float = 0.0
     """Share of seeds whose clients send a realistic load to one or two partitions."""
     elastic_share: float = 0.0
@@ -157,8 +153,6 @@ class RunConfig:
     """Nodes join and leave, and dead nodes are replaced."""
     slow_reads: SlowReads | None = None
     """How reads from the engines wait for the disk; None if they never do."""
-    client_tick_s: float = 0.0
-    """The length of a tick of the clients' clocks, or 0 if they are exact."""
 
     @property
     def has_auth(self) -> bool:
@@ -238,7 +232,6 @@ def draw_base_config(
         load=_draw_load(random),
         fault_phase_s=random.uniform(*_FAULT_PHASE_S),
         clock_rates=_draw_clock_rates(random, nodes, profile),
-        client_tick_s=profile.client_tick_s,
     )
     return _with_settings(config, changes)
 

@@ -28,7 +28,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.simulation.config import WINDOWS_TICK_S, FaultProfile, WorkerWorkloads
+from kvstore.proof.simulation.config import FaultProfile, WorkerWorkloads
 from kvstore.proof.simulation.faults import (
     addresses,
     copies,
@@ -71,9 +71,7 @@ PROFILES: Final = {
         FaultProfile("disk", _kinds_of("disk")),
         FaultProfile("crashes", _kinds_of("crashes")),
         FaultProfile("pauses", _kinds_of("pauses")),
-        FaultProfile(
-            "clocks", _kinds_of("clocks"), drifting_clocks=True, client_tick_s=WINDOWS_TICK_S
-        ),
+        FaultProfile("clocks", _kinds_of("clocks"), drifting_clocks=True),
         FaultProfile(
             "moves",
             (*_BASIC_KINDS, *_kinds_of("moves")),

@@ -54,11 +54,6 @@ class ReachableCluster(MachineDirectory, Protocol):
         """The default timeout of a client operation."""
         ...
 
-    @property
-    def client_tick_s(self) -> float:
-        """The length of a tick of the clients' clocks, or 0 if they are exact."""
-        ...
-
 
 class SimulatedMachine:
     """A machine that runs one process at a time, and implements `Clock` for that process."""
@@ -133,7 +128,6 @@ class SimulatedMachine:
         loop = self.loop
         if loop is None:
             raise ValueError(f"no process runs on {self.name}")
-        loop.coarsen_clock(cluster.client_tick_s)
         endpoints = cluster.endpoints
         known = len(endpoints) if all_endpoints else random.randint(1, len(endpoints))
         return AsyncClient(

@@ -32,8 +32,6 @@ _new_task: Final[Callable[..., asyncio.Task[Any]]] = asyncio.Task
 
 _EXECUTOR_S: Final = 0.001
 """The simulated duration of work in a thread."""
-_TURN_S: Final = 0.0005
-"""The shortest wait with a coarse clock. Otherwise a loop that polls would stop virtual time."""
 _TASKS_PRUNED_AT: Final = 512
 _CLOSES_MAX: Final = 100
 
@@ -61,8 +59,6 @@ class ProcessLoop:
         self._held: deque[_Handle] = deque()
         self._tasks: list[asyncio.Task[Any]] = []
         self._prune_at = _TASKS_PRUNED_AT
-        self._clock_resolution = 0.0
-        """The length of the clock's ticks, or 0 for an exact clock. Named as in asyncio's loops."""
 
     def __repr__(self) -> str:
         return f"<ProcessLoop of {self.name}>"
@@ -97,11 +93,6 @@ class ProcessLoop:
         """Makes the clock jump ahead by `ahead_s`."""
         self._start_s += ahead_s
         self.kernel.advance_timers(self, int(ahead_s / self.rate * NS_PER_S))
-
-    def coarsen_clock(self, tick_s: float) -> None:
-        """Makes the clock advance in ticks, as on Windows. Timers then fire up to a tick early,
-        because asyncio runs all that are due before the next tick."""
-        self._clock_resolution = tick_s
 
     def dispose(self) -> None:
         """Closes leftover coroutines, so that none runs or warns during garbage collection."""
@@ -143,10 +134,6 @@ class ProcessLoop:
 
     def time(self) -> float:
         """Returns the time on this process's clock, in seconds."""
-        now_s, tick_s = self._exact_time(), self._clock_resolution
-        return now_s // tick_s * tick_s if tick_s else now_s
-
-    def _exact_time(self) -> float:
         return self._start_s + (self.kernel.now_ns - self._origin_ns) * self.rate / NS_PER_S
 
     def call_soon[*Ts](
@@ -192,10 +179,7 @@ class ProcessLoop:
         self, delay_s: float, callback: Callable[..., object], args: tuple[Any, ...]
     ) -> _Handle:
         handle = _Handle(self, callback, args)
-        if tick_s := self._clock_resolution:
-            last_tick_s = (self.time() + delay_s) // tick_s * tick_s
-            delay_s = max(last_tick_s - self._exact_time(), min(delay_s, _TURN_S))
-        # Round up, so that a timer of an exact clock never fires early.
+        # Round up, so that a timer never fires early.
         handle.due_ns = self.kernel.now_ns + ceil(delay_s / self.rate * NS_PER_S)
         if not self.is_dead:
             self.kernel.schedule_at(handle.due_ns, handle)
