@@ -9,18 +9,18 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.transport.channel import GET_MAP, OpenChannel, try_call_nodes
+from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.errors import LAST_COPY
 from kvstore.cluster.ids import NodeId
 from kvstore.cluster.starting import Decision, Disk, Step, decide_start
 from kvstore.codec.text import path_argument
 from kvstore.errors import ConfigurationError
-from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.server.node.datadir.data_directory import DataDirectory
 from kvstore.server.node.datadir.rebuilds import check_rebuilds
 from kvstore.server.node.dependencies import NodeDependencies
 from kvstore.server.node.joining.arrival import ArrivalCheck, Survey, own_facts
 from kvstore.server.node.joining.callers import Calls
+from kvstore.server.node.joining.cluster_checks import fetch_reports
 from kvstore.server.node.settings.settings import NodeSettings
 from kvstore.server.service.admin.join_client import (
     AssignedIdentity,
@@ -121,12 +121,11 @@ async def _check_same_cluster(
     """
     own = {*(directory.members or {}).values(), *directory.peers}
     addresses = [address for address in settings.other_addresses if address not in own]
-    responses = await try_call_nodes(open_channel, addresses, GET_MAP, pb.GetMapRequest())
-    for address, response in zip(addresses, responses, strict=True):
-        if response is not None and response.map.cluster_id != directory.cluster_id:
+    for address, report in (await fetch_reports(open_channel, addresses)).items():
+        if report.cluster_id != directory.cluster_id:
             raise ConfigurationError(
                 f"the data directory {settings.data_dir} belongs to cluster {directory.cluster_id},"
-                f" and {address} to cluster {response.map.cluster_id}: name an empty directory to"
+                f" and {address} to cluster {report.cluster_id}: name an empty directory to"
                 " join that one"
             )
 
