@@ -37,8 +37,8 @@ Index = NewType("Index", int)
 """A position in a group's log. The first entry has index 1; 0 is the position before it."""
 
 META_GROUP: Final = GroupId(0)
-_REPLICA_BITS: Final = 32
-REPLICA_MAX: Final = (1 << _REPLICA_BITS) - 1
+REPLICA_BITS: Final = 32
+REPLICA_MAX: Final = (1 << REPLICA_BITS) - 1
 MEMBER_MAX: Final = (1 << 64) - 1
 
 
@@ -48,7 +48,7 @@ def member_of(replica: ReplicaId, member_epoch: int) -> MemberId:
     `member_epoch` is the epoch of the cluster map that added the replica to the group, or 0
     for an original member.
     """
-    return MemberId(member_epoch << _REPLICA_BITS | replica)
+    return MemberId(member_epoch << REPLICA_BITS | replica)
 
 
 def replica_of(member: MemberId) -> ReplicaId:
@@ -59,7 +59,7 @@ def replica_of(member: MemberId) -> ReplicaId:
 def member_epoch_of(member: MemberId) -> int:
     """Returns the epoch of the cluster map that added `member` to its group, or 0 for an
     original member."""
-    return member >> _REPLICA_BITS
+    return member >> REPLICA_BITS
 
 
 def group_of(partition: PartitionId) -> GroupId:

@@ -1,6 +1,7 @@
 """Encodes the most frequent Raft messages as rows of numbers.
 
-The format is `CommonMessages` in proto/cluster/v1/peer.proto. A node that leads many groups
+The format is `CommonMessages` in proto/cluster/v1/peer.proto, which nodes use until they know that
+the cluster has feature level 10 (rows.py). A node that leads many groups
 sends dozens of appends and heartbeats in one message batch. As rows, all of them
 together cost one list conversion. As protobuf messages, each would cost an object and several
 field accesses.
@@ -24,6 +25,7 @@ from kvstore.cluster.ids import (
     Term,
     member_epoch_of,
     member_of,
+    replica_of,
 )
 from kvstore.cluster.raft.messages import (
     AppendRequest,
@@ -34,6 +36,7 @@ from kvstore.cluster.raft.messages import (
     HeartbeatResponse,
 )
 from kvstore.codec.byteslist import CodecError
+from kvstore.codec.peer.host_messages import ROW_LENGTH, LeadershipRequest, LeadershipResponse
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.system.environment import GroupMessage, PeerMessage
 
@@ -43,7 +46,7 @@ _HEARTBEAT_REQUEST: Final = int(pb.MESSAGE_KIND_HEARTBEAT_REQUEST)
 _HEARTBEAT_RESPONSE: Final = int(pb.MESSAGE_KIND_HEARTBEAT_RESPONSE)
 _NUMBERS_PER_ROW: Final = 7
 _MEMBER_EPOCHS: Final = 3
-_ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
+ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 class CommonMessageEncoder:
@@ -172,6 +175,25 @@ def decode_member_epochs(
     }
 
 
+def encode_row_members(message: LeadershipRequest | LeadershipResponse) -> list[int]:
+    """Returns the member epochs of a leadership check, as `decode_member_epochs` reads them."""
+    return [
+        number
+        for at, (sender, to) in message.member_epochs.items()
+        for number in (at // ROW_LENGTH, member_epoch_of(sender), member_epoch_of(to))
+    ]
+
+
+def decode_row_members(
+    sender: MemberId, to: MemberId, member_epochs: Sequence[int], count: int
+) -> dict[int, tuple[MemberId, MemberId]]:
+    """Returns the `member_epochs` of a leadership check that has `count` numbers."""
+    rows = decode_member_epochs(
+        replica_of(sender), replica_of(to), member_epochs, count // ROW_LENGTH
+    )
+    return {row * ROW_LENGTH: members for row, members in rows.items()}
+
+
 class _EntryReader:
     """The log entries of all messages in one batch between nodes, consumed in order."""
 
@@ -196,7 +218,7 @@ class _EntryReader:
         self._position = first + count
         taken: list[Entry] = []
         for i in range(first, first + count):
-            kind = _ENTRY_KINDS.get(self._kinds[i])
+            kind = ENTRY_KINDS.get(self._kinds[i])
             if kind is None:
                 raise CodecError(f"entry kind {self._kinds[i]} is not known here")
             index = Index(before + 1 + i - first)

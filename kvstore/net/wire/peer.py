@@ -21,7 +21,6 @@ from kvstore.cluster.ids import (
     Term,
     member_epoch_of,
     member_of,
-    replica_of,
 )
 from kvstore.cluster.levels import RELEASE
 from kvstore.cluster.links import CpuFigures, LinkFigures, LinkProbe
@@ -33,12 +32,11 @@ from kvstore.cluster.raft.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kvstore.cluster.raft.read_indexes import Report
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.scrub import Outcome
 from kvstore.cluster.watermarks import RUNS_MAX, LogProgress, Run, Watermark
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.peer.allegiances import decode_allegiances, encode_allegiances
+from kvstore.codec.peer.allegiances import encode_allegiances
 from kvstore.codec.peer.host_messages import (
     ROW_LENGTH,
     KeepAliveReply,
@@ -56,7 +54,13 @@ from kvstore.codec.peer.host_messages import (
     UnfitToLead,
 )
 from kvstore.generated.cluster.v1 import peer_pb2 as pb
-from kvstore.net.wire.common import CommonMessageEncoder, decode_common, decode_member_epochs
+from kvstore.net.wire.common import (
+    CommonMessageEncoder,
+    decode_common,
+    decode_row_members,
+    encode_row_members,
+)
+from kvstore.net.wire.rows import decode_report, unpack_rows
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 _FIGURES_PER_LINK: Final = 4
@@ -94,6 +98,8 @@ class PeerHandshake:
     """What the sender has seen of the receiver's commit log."""
     release: str = RELEASE
     """The sender's release; empty if not sent."""
+    sends_rows: bool = False
+    """Whether the sender packs its messages as rows (rows.py). The batches themselves show that."""
 
 
 def encode_peer_batch(
@@ -202,13 +208,13 @@ def _decode_watermark(introduction: pb.Introduction) -> Watermark | None:
 def decode_peer_batch(message: pb.Round) -> list[GroupMessage]:
     """Decodes the messages of a batch from a peer. Raises CodecError for an unknown kind.
 
-    Messages of the common kinds come first; Raft does not depend on their order.
+    Rows and messages of the common kinds come first; Raft does not depend on their order.
     """
     sending = ReplicaId(message.sender_replica_id)
     receiving = ReplicaId(message.receiver_replica_id)
-    decoded: list[GroupMessage] = []
+    decoded = unpack_rows(sending, receiving, message.rows)
     if message.HasField("common"):
-        decoded = decode_common(sending, receiving, message.common)
+        decoded += decode_common(sending, receiving, message.common)
     for each in message.messages[:]:
         decoder = _DECODERS.get(each.kind)
         if decoder is None:
@@ -409,21 +415,14 @@ def _encode_report(add: _Add, group: GroupId, message: ReportResponse) -> None:
 
 
 def _decode_report(sender: MemberId, to: MemberId, message: pb.Message) -> ReportResponse:
-    report = Report(decode_allegiances(message.chunk), message.numbers[:])
-    if len(report.allegiances) != len(report.commits):
-        raise CodecError("a report needs one commit index for each replica")
+    report = decode_report(message.chunk, message.numbers[:])
     return ReportResponse(sender, to, message.sequence, report)
 
 
 def _encode_leadership(
     kind: pb.MessageKind, add: _Add, group: GroupId, message: LeadershipRequest | LeadershipResponse
 ) -> None:
-    member_epochs = [
-        number
-        for at, (sender, to) in message.member_epochs.items()
-        for number in (at // ROW_LENGTH, member_epoch_of(sender), member_epoch_of(to))
-    ]
-    add(group_id=group, kind=kind, numbers=message.numbers, stays=member_epochs)
+    add(group_id=group, kind=kind, numbers=message.numbers, stays=encode_row_members(message))
 
 
 def _decode_leadership(
@@ -439,11 +438,8 @@ def _decode_leadership(
         )
     if not message.stays:
         return message_type(sender, to, numbers)
-    rows = len(numbers) // ROW_LENGTH
-    member_epochs = decode_member_epochs(replica_of(sender), replica_of(to), message.stays, rows)
-    return message_type(
-        sender, to, numbers, {row * ROW_LENGTH: members for row, members in member_epochs.items()}
-    )
+    members = decode_row_members(sender, to, message.stays, len(numbers))
+    return message_type(sender, to, numbers, members)
 
 
 class _FieldMappingCodec:

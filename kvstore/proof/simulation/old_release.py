@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kvstore.cluster.ids import META_GROUP
-from kvstore.cluster.levels import EXACT_FENCES
+from kvstore.cluster.levels import EXACT_FENCES, ROWS
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.messages import AppendRequest, EntryKind
 from kvstore.codec.change import ACTIONS, decode_change
@@ -55,6 +55,8 @@ class OldReleaseServer(SimulatedServer):
 
 def _unknown_at_level(message: pb.Round, level: int) -> Iterator[str]:
     """Yields the parts of a peer's batch that came with a higher feature level than `level`."""
+    if level < ROWS and message.HasField("rows"):
+        yield "packed rows"
     for group, decoded in decode_peer_batch(message):
         if group != META_GROUP and isinstance(decoded, AppendRequest):
             for entry in decoded.entries:

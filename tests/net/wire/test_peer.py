@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
+from struct import pack
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, Term, member_of
+from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, Term, member_of, replica_of
 from kvstore.cluster.links import CpuFigures, LinkFigures, LinkProbe
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.messages import (
@@ -41,12 +45,14 @@ from kvstore.codec.peer.host_messages import (
     TracedEntry,
 )
 from kvstore.generated.cluster.v1 import peer_pb2
+from kvstore.net.wire.batches import LENGTH_BYTES, BatchEncoder, header_before_rows
 from kvstore.net.wire.peer import (
     PeerHandshake,
     decode_handshake,
     decode_peer_batch,
     encode_peer_batch,
 )
+from kvstore.net.wire.rows import pack_rows, unpack_rows
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
@@ -182,7 +188,10 @@ def _is_rare(message: GroupMessage) -> bool:
     return not isinstance(message[1], COMMON)
 
 
-@given(st.lists(st.tuples(st.integers(0, 1 << 20).map(GroupId), MESSAGES | moved()), max_size=6))
+BATCHES = st.lists(st.tuples(st.integers(0, 1 << 20).map(GroupId), MESSAGES | moved()), max_size=6)
+
+
+@given(BATCHES)
 def test_a_round_survives_encoding_with_the_common_messages_first(
     messages: list[GroupMessage],
 ) -> None:
@@ -190,6 +199,63 @@ def test_a_round_survives_encoding_with_the_common_messages_first(
     received = peer_pb2.Round.FromString(sent)
     assert decode_peer_batch(received) == sorted(messages, key=_is_rare)
     assert decode_handshake(received) == HANDSHAKE
+
+
+PACKED = (*COMMON, LeadershipRequest, LeadershipResponse, ReportRequest, ReportResponse)
+WITH_ROWS = replace(HANDSHAKE, sends_rows=True)
+
+
+@given(BATCHES)
+def test_a_round_with_rows_is_valid_protobuf_and_needs_none_if_it_has_only_rows(messages):
+    data = BatchEncoder(ME, PEER).encode(WITH_ROWS, messages)
+    received = peer_pb2.Round.FromString(data)
+    assert decode_handshake(received) == HANDSHAKE
+    expected = sorted(messages, key=lambda each: not isinstance(each[1], PACKED))
+    assert decode_peer_batch(received) == expected
+    header = header_before_rows(data, received)
+    if all(isinstance(message, PACKED) for _, message in messages):
+        assert BatchEncoder(ME, PEER).encode(WITH_ROWS, []).startswith(header)
+        assert unpack_rows(ME, PEER, data, len(header) + LENGTH_BYTES) == messages
+    else:
+        assert header is None
+
+
+@pytest.mark.parametrize(
+    "size", [(1 << bits) + more for bits in (7, 14, 21) for more in (-67, -66)]
+)
+def test_rows_of_any_length_survive_protobuf(size):
+    messages = [(GroupId(1), replace(APPEND, entries=(replace(ENTRY, data=bytes(size)),)))]
+    data = BatchEncoder(ME, PEER).encode(WITH_ROWS, messages)
+    assert decode_peer_batch(peer_pb2.Round.FromString(data)) == messages
+
+
+@given(BATCHES, st.data())
+def test_damaged_rows_are_refused_as_malformed_or_read_as_other_messages(messages, data):
+    parts = []
+    others = pack_rows(messages, parts)
+    rows = b"".join(parts)
+    at = data.draw(st.integers(0, len(rows)))
+    with suppress(CodecError):
+        cut = unpack_rows(ME, PEER, rows[:at])
+        assert cut == [each for each in messages if each not in others][: len(cut)]
+    noise = data.draw(st.binary(min_size=1, max_size=9))
+    with suppress(CodecError):
+        damaged = unpack_rows(ME, PEER, rows[:at] + noise + rows[at + len(noise) :])
+        assert {(replica_of(each.sender), replica_of(each.to)) for _, each in damaged} <= {
+            (ME, PEER)
+        }
+
+
+def test_rows_keep_their_encoding():
+    parts = []
+    pack_rows(
+        [(GroupId(1), APPEND), (META_GROUP, LeadershipRequest(ME, PEER, [1, 3, 9, 5]))], parts
+    )
+    assert b"".join(parts) == (
+        pack("<B3I5Q", 3, 1, 0, 0, 3, 5, 2, 4, 1)
+        + pack("<QBIc", 3, 0, 1, b"e")
+        + pack("<B3I5Q4Q", 18, 0, 0, 0, 0, 4, 4, 0, 0, 1, 3, 9, 5)
+    )
 
 
 @pytest.mark.parametrize("kind", [LeadershipRequest, LeadershipResponse])

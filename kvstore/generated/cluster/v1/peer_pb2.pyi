@@ -53,7 +53,7 @@ MESSAGE_KIND_REPORT_REQUEST: MessageKind
 MESSAGE_KIND_REPORT_RESPONSE: MessageKind
 
 class Round(_message.Message):
-    __slots__ = ("sender_replica_id", "receiver_replica_id", "cluster_id", "messages", "introduction", "common", "traced", "probes")
+    __slots__ = ("sender_replica_id", "receiver_replica_id", "cluster_id", "messages", "introduction", "common", "traced", "probes", "rows")
     SENDER_REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     RECEIVER_REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -62,6 +62,7 @@ class Round(_message.Message):
     COMMON_FIELD_NUMBER: _ClassVar[int]
     TRACED_FIELD_NUMBER: _ClassVar[int]
     PROBES_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
     sender_replica_id: int
     receiver_replica_id: int
     cluster_id: str
@@ -70,7 +71,8 @@ class Round(_message.Message):
     common: CommonMessages
     traced: _containers.RepeatedCompositeFieldContainer[TracedEntry]
     probes: _containers.RepeatedCompositeFieldContainer[LinkProbe]
-    def __init__(self, sender_replica_id: _Optional[int] = ..., receiver_replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., introduction: _Optional[_Union[Introduction, _Mapping]] = ..., common: _Optional[_Union[CommonMessages, _Mapping]] = ..., traced: _Optional[_Iterable[_Union[TracedEntry, _Mapping]]] = ..., probes: _Optional[_Iterable[_Union[LinkProbe, _Mapping]]] = ...) -> None: ...
+    rows: bytes
+    def __init__(self, sender_replica_id: _Optional[int] = ..., receiver_replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., introduction: _Optional[_Union[Introduction, _Mapping]] = ..., common: _Optional[_Union[CommonMessages, _Mapping]] = ..., traced: _Optional[_Iterable[_Union[TracedEntry, _Mapping]]] = ..., probes: _Optional[_Iterable[_Union[LinkProbe, _Mapping]]] = ..., rows: _Optional[bytes] = ...) -> None: ...
 
 class LinkProbe(_message.Message):
     __slots__ = ("number", "sent_s", "echo_s", "sent_bytes_per_s", "received_bytes_per_s", "is_unfit", "figures", "padding", "is_retransmitting", "sync_ms", "lag_ms", "millicores", "has_backlog", "paused_group_ids", "unfit_reason", "overload_ms")

@@ -12,7 +12,8 @@ from xxhash import xxh3_64_intdigest
 
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.net.status import CallFailed
-from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_peer_batch
+from kvstore.net.wire.batches import BatchEncoder
+from kvstore.net.wire.peer import PeerHandshake
 from kvstore.proof.simulation.runtime.network import SimulatedNetwork
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
@@ -56,6 +57,7 @@ class _Connection:
     stream: int
     target: str
     socket: SimulatedSocket
+    encoder: BatchEncoder
     queue: SendQueue = field(default_factory=SendQueue)
     is_writing_short: bool = False
     is_writing_bulk: bool = False
@@ -97,7 +99,6 @@ class SimulatedLinks:
         self._broken_until_s: dict[ReplicaId, float] = {}
         self._silent_since_s: dict[ReplicaId, float] = {}
         """By peer: since when its current address has been unreachable."""
-        self._headers: dict[ReplicaId, tuple[PeerHandshake, bytes]] = {}
         self.is_closed = False
 
     def set_peers(self, peers: Mapping[ReplicaId, Sequence[str]]) -> None:
@@ -129,7 +130,8 @@ class SimulatedLinks:
         if connection is None:
             socket = SimulatedSocket(self._network, self._loop, (self._machine, target))
             socket.on_stalled = partial(self._on_stalled, to, stream, target)
-            connection = self._connections[stream, target] = _Connection(to, stream, target, socket)
+            connection = _Connection(to, stream, target, socket, BatchEncoder(self._me, to))
+            self._connections[stream, target] = connection
         connection.queue.add(messages)
         self._write(connection)
 
@@ -165,7 +167,8 @@ class SimulatedLinks:
     ) -> None:
         to = connection.to
         waiting: Outgoing | None = None
-        data, digest = self._encode(to, messages)
+        data = connection.encoder.encode(self._introduce(to), messages)
+        digest = xxh3_64_intdigest(data)
 
         def on_sent() -> None:
             if is_short:
@@ -208,15 +211,6 @@ class SimulatedLinks:
             and len(self._addresses[to]) > 1
         ):
             self._on_stream_failed(to, stream)
-
-    def _encode(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> tuple[bytes, int]:
-        """Returns an encoded message batch and its hash. Caches the header like `PeerStream`."""
-        handshake, header = self._introduce(to), self._headers.get(to)
-        if header is None or header[0] is not handshake:
-            encoded = encode_peer_batch(self._me, to, handshake, ()).SerializeToString()
-            header = self._headers[to] = handshake, encoded
-        data = header[1] + encode_messages(messages).SerializeToString() if messages else header[1]
-        return data, xxh3_64_intdigest(data)
 
     async def close(self) -> None:
         """Stops sending."""

@@ -32,7 +32,7 @@ from typing import Final
 from kvstore.cluster.addresses import AddressBook
 from kvstore.cluster.errors import REPLACED, UNKNOWN_TO_RECOVERY
 from kvstore.cluster.ids import ReplicaId
-from kvstore.cluster.levels import BASE_LEVEL, BASE_RELEASE, RELEASE
+from kvstore.cluster.levels import BASE_LEVEL, BASE_RELEASE, RELEASE, ROWS
 from kvstore.cluster.lineage import was_skipped
 from kvstore.cluster.partition.map import NODES_MAX, ClusterMap
 from kvstore.net.wire.peer import PeerHandshake
@@ -155,6 +155,8 @@ class PeerHandshakes:
         own = self._own.get(to)
         if own is None or own.cluster != cluster:
             node = None if self._map is None else self._map.replica(to)
+            # An initial node that has never started may have an older release than the cluster.
+            level = self._map.level if self._map and node and node.incarnation else BASE_LEVEL
             own = self._own[to] = PeerHandshake(
                 cluster=cluster,
                 incarnation=self._incarnation,
@@ -165,6 +167,7 @@ class PeerHandshakes:
                 recovery_index=0 if self._map is None else self._map.recovery_index,
                 progress=self._watermarks.progress_for(to),
                 receiver_watermark=self._watermarks.watermark_of(to),
+                sends_rows=level >= ROWS,
             )
         return own
 

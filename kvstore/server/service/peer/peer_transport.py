@@ -26,7 +26,8 @@ from kvstore.net.http2.calls import ClientConnection, MessageStream
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.http2.traffic import count_packets
 from kvstore.net.status import Code
-from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_peer_batch
+from kvstore.net.wire.batches import BatchEncoder
+from kvstore.net.wire.peer import PeerHandshake
 from kvstore.security.tls import TlsCredentials
 from kvstore.server.service.peer.peer_service import REFUSED_PERMANENTLY, ROUNDS
 from kvstore.server.service.peer.send_queue import SendQueue
@@ -63,7 +64,6 @@ class PeerStream:
         tls: TlsCredentials | None = None,
     ) -> None:
         self._tls = tls
-        self._me = me
         self._to = to
         self.addresses = addresses
         """The peer's addresses, to be tried in turn."""
@@ -72,9 +72,7 @@ class PeerStream:
         self._on_refused = on_refused
         self._random = random
         self.queue: Final = SendQueue()
-        self._handshake: PeerHandshake | None = None
-        self._header = b""
-        """The encoded start of every batch, up to and including `_handshake`."""
+        self._encoder = BatchEncoder(me, to)
         self._dialer: Dialer | None = None
         self._link: ClientConnection | None = None
         self._short: MessageStream
@@ -196,11 +194,7 @@ class PeerStream:
                 queue.on_bulk_written()
 
     def _write_batch(self, stream: MessageStream, messages: Sequence[GroupMessage]) -> None:
-        handshake = self._handshake_for(self._to)
-        if handshake is not self._handshake:
-            self._handshake = handshake
-            self._header = encode_peer_batch(self._me, self._to, handshake, ()).SerializeToString()
-        stream.write(self._header + encode_messages(messages).SerializeToString())
+        stream.write(self._encoder.encode(self._handshake_for(self._to), messages))
 
     def _log_reachability(self, reason: str | None) -> None:
         """Logs a change in the peer's reachability, rather than every attempt. `reason` says why
