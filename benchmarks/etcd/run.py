@@ -171,8 +171,8 @@ def parser() -> argparse.ArgumentParser:
         type=parse_build,
         action="append",
         default=[],
-        metavar="NAME=PYTHON",
-        help="also measure the kvstore that this interpreter has installed",
+        metavar="NAME=PYTHON[:PARTITIONS]",
+        help="also measure the kvstore that this interpreter has installed (6 partitions)",
     )
     made.add_argument("--keys", type=int, default=20_000)
     made.add_argument("--value-bytes", type=int, default=256)

@@ -15,6 +15,7 @@ from typing import Final
 
 from benchmarks.support.local import gather_leaders, run_with, spread_leaders
 from kvstore import LocalCluster
+from kvstore.cluster.partition.ranges import default_partitions
 from kvstore.local import Place
 from kvstore.local.plan import HOST
 
@@ -34,7 +35,7 @@ class Variant:
     name: str
     python: str = sys.executable
     """The interpreter whose installation of kvstore runs the nodes and the Python clients."""
-    partitions: int = 16
+    partitions: int = default_partitions(len(_NODES))
     gathers_leaders: bool = False
 
     def describe(self) -> str:
@@ -70,8 +71,12 @@ LAYOUTS: Final = (
 
 
 def parse_build(text: str) -> Variant:
-    """Returns the variant for the argument NAME=PYTHON. Raises ArgumentTypeError."""
+    """Returns the variant for the argument NAME=PYTHON[:PARTITIONS]. Raises
+    ArgumentTypeError."""
     name, _, python = text.partition("=")
+    partitions = DEFAULT.partitions
+    if (count := python.rpartition(":")[2]).isdecimal():
+        python, partitions = python.removesuffix(f":{count}"), int(count)
     if not name or not python or {",", "/"} & set(name):
         raise argparse.ArgumentTypeError("write NAME=PYTHON, such as 0.7.0=/opt/old/bin/python")
     if os.environ.get("PYTHONPATH"):
@@ -79,4 +84,5 @@ def parse_build(text: str) -> Variant:
     found = shutil.which(os.path.expanduser(python))
     if found is None:
         raise argparse.ArgumentTypeError(f"there is no program {os.path.abspath(python)}")
-    return Variant(name, os.path.abspath(found))  # a resolved link would leave its environment
+    # A resolved link would leave its environment.
+    return Variant(name, os.path.abspath(found), partitions)

@@ -72,7 +72,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     add = parser.add_argument
     add("--keys", type=int, default=1_000_000, help="key count (1000000)")
     add("--value-bytes", type=int, default=256, help="size of a value (256)")
-    add("--partitions", type=int, default=16, help="partition count (16)")
+    add("--partitions", type=int, default=6, help="partition count (6)")
     add("--memory-bytes", type=parse_size, default="1GiB", help="memory per node (1GiB)")
     add("--steps", nargs="+", choices=STEPS, default=["rates", "join"], help="(rates join)")
     add("--page-cache", nargs="+", choices=_PAGE_CACHE, default=[*_PAGE_CACHE], help="(both)")

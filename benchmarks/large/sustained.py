@@ -136,7 +136,7 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     add("--minute-seconds", type=float, default=60.0, help="shorter minutes, for a trial (60)")
     add("--keys", type=int, default=10_000_000, help="key count (10000000)")
     add("--value-bytes", type=int, default=256, help="size of a value (256)")
-    add("--partitions", type=int, default=16, help="partition count (16)")
+    add("--partitions", type=int, default=6, help="partition count (6)")
     add("--memory-bytes", type=parse_size, default="1GiB", help="memory per node (1GiB)")
     add("--callers", type=int, default=256, help="tasks of one client (256)")
     add("--data-dir", type=Path, help="keeps the loaded cluster here, for later runs")

@@ -43,7 +43,8 @@ class Layout:
     name: str
     store: str
     nodes: int
-    partitions: int = 16
+    partitions: int = 0
+    """0 stands for the default of a new cluster with that many nodes."""
     replicas: int = 3
     """Applies only to kvstore. Each node of etcd holds all keys."""
     settings: tuple[Setting, ...] = ()

@@ -23,7 +23,7 @@ def _panel(results: Results, call: str) -> Panel:
     lines: dict[str, dict[float, list[float]]] = {}
     for layout in LAYOUTS:
         by_round = rates(results, (layout, Setting.USUAL), call)
-        if by_round and layout.partitions > 1:
+        if by_round and not layout.partitions:
             name = FIVE_REPLICAS if layout.replicas == 5 else layout.store
             lines.setdefault(name, {})[layout.nodes] = list(by_round.values())
     return Panel(CALLS[call], "nodes", _NODES, lines)

@@ -46,6 +46,7 @@ from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from kvstore import KVStoreError
+from kvstore.cluster.partition.ranges import default_partitions
 
 _ATTEMPTS: Final = 3
 _REACTION_S: Final = 10.0
@@ -119,7 +120,10 @@ class Runner:
             start = etcd_cluster(layout.nodes)
         else:
             start = kvstore_cluster(
-                layout.nodes, layout.partitions, self._args.callers, replicas=layout.replicas
+                layout.nodes,
+                layout.partitions or default_partitions(layout.nodes),
+                self._args.callers,
+                replicas=layout.replicas,
             )
         with limited(start, self._args.share) as cluster:
             for setting in layout.settings_in(round_number):

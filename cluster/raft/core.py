@@ -169,13 +169,19 @@ class Raft:
     def allegiance(self, group: GroupId) -> Allegiance | None:
         """Returns whom this replica of `group` follows, or None if it knows no leader of a term
         that it has persisted."""
+        return self._state.allegiance or self._find_allegiance(group)
+
+    def _find_allegiance(self, group: GroupId) -> Allegiance | None:
         state, leader = self._state, self._roles.leader
         if state.leader is None or state.has_unpersisted_vote:
             return None
-        # Until a leader has committed in its own term, its commit index may miss entries of earlier
-        # terms. Leaving out the configuration keeps that index from being used for reads.
-        configuration = state.configuration if leader is not None and leader.has_committed else None
-        return Allegiance(group, state.replica, state.term, state.leader, configuration)
+        if leader is not None and not leader.has_committed:
+            # Until a leader has committed in its own term, its commit index may miss entries of
+            # earlier terms. Leaving out the configuration keeps reads from using that index.
+            return Allegiance(group, state.replica, state.term, state.leader, None)
+        configuration = None if leader is None else state.configuration
+        state.allegiance = Allegiance(group, state.replica, state.term, state.leader, configuration)
+        return state.allegiance
 
     def on_confirmed(self, peer: MemberId, term: Term, check_number: int) -> None:
         """Records that `peer` still follows this leader of `term`, in response to the leadership
@@ -334,11 +340,16 @@ class Raft:
 
     @property
     def has_ready(self) -> bool:
-        """Whether `ready()` has work for the host. This is the most frequent call into the core."""
+        """Whether `ready()` has work for the host."""
+        return self.has_committed or self.needs_bundle
+
+    @property
+    def has_committed(self) -> bool:
+        """Whether `take_committed` has entries to return, or a commit index to acknowledge."""
         log = self._log
         if self._state.reported_commit != log.commit:
             return True
-        return (log.applying < log.commit and log.has_committed) or self.needs_bundle
+        return log.applying < log.commit and log.has_committed
 
     @property
     def needs_bundle(self) -> bool:

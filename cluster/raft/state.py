@@ -27,6 +27,7 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.lease import LeasePromise
 from kvstore.cluster.raft.log import RaftLog
 from kvstore.cluster.raft.messages import Message
+from kvstore.cluster.raft.read_indexes import Allegiance
 from kvstore.cluster.raft.ready import HardState, Role
 
 _DOUBLINGS_MAX: Final = 3
@@ -78,6 +79,7 @@ class ReplicaState:
 
     __slots__ = (
         "_hard_state_number",
+        "allegiance",
         "changed",
         "config",
         "configuration",
@@ -110,6 +112,9 @@ class ReplicaState:
         self.replica = replica
         self.config = config
         self.log = log
+        self.allegiance: Allegiance | None = None
+        """A cache for `Raft.allegiance`, which each change of term, vote, leader or configuration
+        clears."""
         self.timer = ElectionTimer(config, random)
         self.configuration = Configuration()
         """The latest configuration in the log, committed or not."""
@@ -165,6 +170,7 @@ class ReplicaState:
         """Adopts the latest configuration in the log (4.1)."""
         configuration = self.log.configurations.current
         self.configuration = configuration
+        self.allegiance = None
         self.peers = configuration.peers_of(self.replica)
         is_sole_voter = configuration.all_voters == {self.replica}
         if is_sole_voter is not self.timer.is_sole_voter:
@@ -175,6 +181,7 @@ class ReplicaState:
         """Sets the term and vote, which the next `Ready` persists together."""
         self.term = term
         self.vote = vote
+        self.allegiance = None
         self._hard_state_number = self.ready_number + 1
         self.changed = True
 
@@ -182,6 +189,7 @@ class ReplicaState:
         """Sets the role and leader, which the next `Ready` reports to the host."""
         self.role = role
         self.leader = leader
+        self.allegiance = None
         if leader is not None:
             self.timer.expired_votes = 0
         self.changed = True

@@ -36,11 +36,11 @@ _OPEN_FOLDERS_MAX: Final = 4
 class SystemClock:
     """The machine's clocks."""
 
-    __slots__ = ()
+    __slots__ = ("monotonic_s",)
 
-    def monotonic_s(self) -> float:
-        """Returns monotonic seconds since an arbitrary start."""
-        return time.monotonic()
+    def __init__(self) -> None:
+        self.monotonic_s: Callable[[], float] = time.monotonic
+        """Returns monotonic seconds. A method would double the cost of this frequent call."""
 
     def boot_us(self) -> int:
         """Returns monotonic microseconds, including time spent suspended."""
@@ -297,12 +297,13 @@ class ThreadWorker:
                 outcome = job()
             except BaseException as problem:  # the owner decides what any failure means
                 outcome = problem
-            # If the loop is closed, nobody is waiting, so drop the result.
-            with contextlib.suppress(RuntimeError):
+            try:
                 self._loop.call_soon_threadsafe(self._report, done, outcome)
+            except RuntimeError:
+                return  # the loop is closed, so nobody is waiting
 
         self._jobs += 1
-        if len(self._threads) < min(self._jobs, self._threads_max):
+        if self._threads_max > len(self._threads) < self._jobs:
             try:
                 self._start_thread()
             except RuntimeError:  # the system allows no more threads

@@ -139,7 +139,7 @@ def test_writes_to_several_groups_travel_in_one_message_per_peer() -> None:
 def test_a_host_reports_its_longest_round_since_the_last_query(world: World) -> None:
     host = world.members[ONE].host
     times = iter((1.0, 1.25, 5.0, 5.75, 9.0, 9.5))
-    host._rounds._shared.monotonic_s = lambda: next(times)
+    host._rounds._monotonic_s = lambda: next(times)
     host.take_longest_round_s()
     for _ in range(3):
         host._rounds.run()

@@ -81,9 +81,9 @@ class ReadService:
     def has_work(self) -> bool:
         """Whether the reads need any work in the next `Ready`."""
         reads = self._reads
-        return bool(reads.confirmed) or (
-            bool(reads.waiting) and self._state.log.commit >= self._term_start
-        )
+        if reads.confirmed:
+            return True
+        return self._state.log.commit >= self._term_start if reads.waiting else False
 
     def add(self, context: int, now_us: int | None) -> None:
         """Adds a read, which is confirmed by the lease or waits for the next leadership check."""

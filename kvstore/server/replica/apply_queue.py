@@ -135,7 +135,9 @@ class ApplyQueue:
     def has_backlog(self, group: GroupId) -> bool:
         """Whether `group` has entries waiting for a later turn of the event loop. If so, newly
         committed entries stay in the log."""
-        return (self.is_behind and group in self._waiting) or self.has_backlog_at_disk(group)
+        if group in self._at_disk:
+            return self.has_backlog_at_disk(group)
+        return self.is_behind and group in self._waiting
 
     def has_backlog_at_disk(self, group: GroupId) -> bool:
         """Whether so many entries of `group` wait for the disk that it takes no more for now."""
@@ -232,7 +234,7 @@ class ApplyQueue:
         if self._new:
             self._run(self._awaited_groups)
             self._new.clear()
-        if not self.has_surplus:
+        if self._bytes < DELAYED_BYTES_MAX:
             self._awaited_write = None
         elif self._may_apply_surplus(write_in_flight):
             self._run(self._surplus_groups)

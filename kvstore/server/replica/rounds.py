@@ -45,6 +45,7 @@ class Rounds(HostPart):
         self._outbox = shared.outbox
         self._traces = shared.traces
         self._lease_us = lease_us
+        self._monotonic_s = shared.monotonic_s
         self._longest_s = 0.0
         self.times: Final = Histogram()
         self.count = 0
@@ -56,50 +57,55 @@ class Rounds(HostPart):
         self.proposer: Final = parts.proposer
         self.applies: Final = parts.applies
         self._merged_scans = parts.merged_scans
+        self._checks = parts.checks
+        self._read_budget = parts.read_budget
+        self._range_reads = parts.range_reads
         self._watched = parts.feeds.parked
         self._incoming_snapshots = parts.receiver.streams
 
     def run(self) -> None:
         """Runs and times one main loop iteration: proposes, persists, sends, applies, reads."""
-        began_s = self._shared.monotonic_s()
+        began_s = self._monotonic_s()
         self.count += 1
+        pipeline, applies, scans = self.pipeline, self.applies, self._merged_scans
         # New entries could not be written during a log write, so proposals wait and share the next
         # sync. They also wait while the engine refuses entries, because they could not be applied.
-        if self.proposer.has_writes and not self.pipeline.is_busy and not self.applies.is_refused:
+        if self.proposer.writers and not pipeline.is_busy and not applies.refused_ticks:
             self.proposer.propose()
             if self._traces is not None:
                 for group, entry in self._traces.on_proposed(began_s, self._shared.replicas):
                     self._outbox.add(group, entry)
         now_us = None if self._lease_us is None else self._lease_us()
-        dirty = self._scheduler.take_dirty()
-        awake = self._scheduler.awake
+        dirty, awake = self._scheduler.take_dirty(), self._scheduler.awake
         for group, replica in dirty.items():
             # Reads come first, so that this `Ready` has any heartbeats that their check needs.
             if replica.waiting_reads:
                 self.proposer.request_read_index(replica, now_us)
-            if replica.core.has_ready:
-                self._process_ready(replica, now_us)
+            self._process_ready(replica, now_us)
             if group not in awake and not replica.core.is_quiet:
                 awake[group] = replica  # the group has woken, and needs ticks again
         # Write and send before applying, so that the disk and the peers work in the meantime.
-        self.pipeline.flush()
-        self.parts.checks.send()
-        if self._merged_scans.arrived:
-            self._merged_scans.request_reports()
+        pipeline.flush()
+        if self._checks.unsent:
+            self._checks.send()
+        if scans.arrived:
+            scans.request_reports()
         self._outbox.send()
-        was_behind = self.applies.is_behind
-        self.applies.run(self.pipeline.write_in_flight)
-        self.parts.read_budget.renew()
-        self._serve_all(dirty.values())
-        if self._merged_scans.unapplied:
-            self._merged_scans.serve_applied()
+        was_behind = applies.is_behind
+        applies.run(pipeline.write_in_flight)
+        self._read_budget.renew()
+        if readers := [each for each in dirty.values() if each.confirmed_reads]:
+            self._serve_all(readers)
+        if scans.unapplied:
+            scans.serve_applied()
         # Range reads come last, because they may use up their time and would delay other reads.
-        self.parts.range_reads.run_deferred()
+        self._range_reads.run_deferred()
         if was_behind:
             # Entries left over from earlier rounds may belong to groups that are not in `dirty`.
             self._schedule_ready_reads()
-        took_s = self._shared.monotonic_s() - began_s
-        self._longest_s = max(self._longest_s, took_s)
+        took_s = self._monotonic_s() - began_s
+        if took_s > self._longest_s:  # noqa: PLR1730 - `max` takes three times as long
+            self._longest_s = took_s
         self.times.observe(took_s)
 
     def send_heartbeats(self) -> None:
@@ -110,25 +116,27 @@ class Rounds(HostPart):
                 replica.core.request_heartbeats()
                 # The `Ready` may also bring entries to write or apply, so a round must follow.
                 self._scheduler.mark_dirty(replica)
-                if replica.core.has_ready:
-                    self._process_ready(replica, now_us)
+                self._process_ready(replica, now_us)
         self._outbox.send_to_all()
 
     def _process_ready(self, replica: Replica, now_us: int | None) -> None:
-        """Does the pending work of the Raft core of `replica`."""
+        """Does the pending work of the Raft core of `replica`, if any."""
         group, core, applies = replica.group, replica.core, self.applies
-        may_apply = not applies.has_backlog(group)
         if core.needs_bundle:
-            committed = self._process_bundle(replica, now_us, may_apply)
+            committed = self._process_bundle(replica, now_us, not applies.has_backlog(group))
+            has_more = core.has_ready
+        elif core.has_committed:
+            committed = core.take_committed(not applies.has_backlog(group))
+            has_more = core.has_committed
         else:
-            committed = core.take_committed(may_apply)
+            return
         if committed:
             applies.add(group, committed)
             if self._traces is not None:
                 self._traces.on_committed(group, committed)
         # Committed entries may be left for later. But while the group's backlog waits for the disk,
         # no round could take them, and the loop would spin.
-        if core.has_ready and not applies.has_backlog_at_disk(group):
+        if has_more and not applies.has_backlog_at_disk(group):
             self._scheduler.mark_dirty(replica)
 
     def _process_bundle(
@@ -182,9 +190,7 @@ class Rounds(HostPart):
         until_s = 0.0
         unfinished: list[Replica] = []
         for replica in replicas:
-            if not replica.confirmed_reads:
-                continue
-            now_s = self._shared.monotonic_s()
+            now_s = self._monotonic_s()
             until_s = until_s or now_s + _SERVING_S_MAX
             if now_s >= until_s:
                 self._scheduler.mark_dirty(replica)
@@ -201,7 +207,7 @@ class Rounds(HostPart):
             self.applies.catch_up(replica.group)  # the reads may only be waiting for queued entries
         if not replica.has_ready_reads:
             return
-        if self.parts.read_budget.left > 0:
+        if self._read_budget.left > 0:
             self.parts.reads.serve(replica)
             if replica.is_paused:
                 self.parts.pauses.end_finished()
@@ -223,7 +229,7 @@ class Rounds(HostPart):
                     self._scheduler.mark_dirty(replica)
             if self._traces is not None:
                 self._traces.on_persisted(persisted)
-            if self.proposer.has_writes or self.applies.has_surplus:
+            if self.proposer.writers or self.applies.has_surplus:
                 self._scheduler.schedule()  # this work waited for the log write to finish
             elif not self._scheduler.is_scheduled:
                 # A scheduled round starts the next write itself. If it found the log busy again,
@@ -251,7 +257,7 @@ class Rounds(HostPart):
         if replica.group in self._watched:
             self.parts.feeds.on_applied(replica)
         # Committed entries may have stayed in the log while the group had a backlog.
-        if replica.core.has_ready:
+        if replica.core.has_committed:
             self._scheduler.mark_dirty(replica)
         if replica.waiting_writes and not self.pipeline.is_busy:
             self._scheduler.schedule()  # a new leader holds writes until it has caught up

@@ -66,6 +66,7 @@ class Checker:
         """Checks a bundle before its entries are added to the member's log."""
         raft = member.raft
         assert raft is not None
+        assert raft.allegiance(1) == raft._find_allegiance(1), "its cached allegiance is stale"
         if bundle.snapshot is not None:
             self._check_snapshot(member, bundle.snapshot)
             if not any(entry.kind is EntryKind.MEMBERSHIP for entry in bundle.entries):

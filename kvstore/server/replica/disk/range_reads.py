@@ -56,7 +56,8 @@ class RangeReads(HostPart):
             self._pause_rounds -= 1
         else:
             self._until_s = self._engine.read_s + PAGE_S_MAX
-            self._run_waiting()
+            if self._waiting:
+                self._run_waiting()
         if self._waiting or self._pause_rounds:
             self._schedule_round()
 

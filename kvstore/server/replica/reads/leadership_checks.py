@@ -46,7 +46,7 @@ class LeadershipChecks:
         self._replicas = shared.replicas
         self._outbox = shared.outbox
         self._scheduler = shared.scheduler
-        self._unsent: dict[ReplicaId, LeadershipRequest] = {}
+        self.unsent: dict[ReplicaId, LeadershipRequest] = {}
         """The requests to send at the end of this round, by node."""
 
     def begin(self, replica: Replica) -> None:
@@ -61,10 +61,10 @@ class LeadershipChecks:
             for peer in self._fastest.choose(core.configuration, core.peers):
                 row = (group, term, check_number, core.commit_index_for(peer))
                 node = replica_of(peer)
-                request = self._unsent.get(node)
+                request = self.unsent.get(node)
                 if request is None:
                     request = LeadershipRequest(self._me, member_of(node, 0), [])
-                    self._unsent[node] = request
+                    self.unsent[node] = request
                 if me | peer > REPLICA_MAX:
                     request.member_epochs[len(request.numbers)] = me, peer
                 request.numbers.extend(row)
@@ -73,12 +73,10 @@ class LeadershipChecks:
 
     def send(self) -> None:
         """Queues the collected leadership check requests in the outbox."""
-        if not self._unsent:
-            return
-        self._fastest.on_requests_sent(list(self._unsent))
-        for request in self._unsent.values():
+        self._fastest.on_requests_sent(list(self.unsent))
+        for request in self.unsent.values():
             self._outbox.add(META_GROUP, request)
-        self._unsent = {}
+        self.unsent = {}
 
     def receive(self, message: LeadershipRequest | LeadershipResponse) -> None:
         """Answers a peer's leadership check, or counts its response and serves confirmed reads."""

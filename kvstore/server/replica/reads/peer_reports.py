@@ -77,7 +77,7 @@ class PeerReports:
         allegiances: list[Allegiance] = []
         commits: list[int] = []
         for group, replica in self._replicas.items():
-            if group != META_GROUP and (allegiance := replica.core.allegiance(group)) is not None:
+            if group != META_GROUP and (allegiance := replica.core.allegiance(group)):
                 allegiances.append(allegiance)
                 commits.append(replica.core.commit)
         return Report(tuple(allegiances), commits)

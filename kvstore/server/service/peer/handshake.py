@@ -95,6 +95,7 @@ class PeerHandshakes:
         self._addresses = addresses
         self._has_recent_contact = has_recent_contact
         self._cluster_id = cluster_id
+        self._known_cluster_id = ""
         self._on_incarnation_mismatch = on_incarnation_mismatch
         self._watermarks = watermarks
         self._map: ClusterMap | None = None
@@ -148,7 +149,9 @@ class PeerHandshakes:
 
     def handshake_for(self, to: ReplicaId) -> PeerHandshake:
         """Returns this node's handshake for the peer `to`."""
-        cluster = self._cluster_id() or self._initial_cluster_id
+        # A node that has learned its cluster's id keeps it.
+        self._known_cluster_id = self._known_cluster_id or self._cluster_id()
+        cluster = self._known_cluster_id or self._initial_cluster_id
         if self._own_progress is not self._watermarks.progress:
             self._own_progress = self._watermarks.progress
             self._own.clear()

@@ -85,8 +85,13 @@ class PeerStream:
     def send(self, messages: Sequence[GroupMessage]) -> None:
         """Writes `messages`, or queues them while the link is down or full. An empty sequence
         sends an empty batch."""
-        self.queue.add(messages)
-        self._write()
+        link = self._link
+        is_free = link is not None and not (link.outflow.is_transport_full or self._short.unsent)
+        if is_free and self._has_written and self.queue.lets_pass(messages):
+            self._write_batch(self._short, messages)
+        else:
+            self.queue.add(messages)
+            self._write()
 
     def packets(self) -> tuple[int, int]:
         """Returns the packets that the current connection has sent and retransmitted."""

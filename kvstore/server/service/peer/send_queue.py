@@ -63,11 +63,13 @@ class SendQueue:
         """Returns whether bulk data of `group` wait, or are being written."""
         return group in self._groups or group in self._in_bulk
 
+    def lets_pass(self, messages: Sequence[GroupMessage]) -> bool:
+        """Returns whether `messages` would be the whole next short batch, and need no queue."""
+        return not (self.bytes or self._in_bulk) and _size(messages) <= SHORT_BYTES_MAX
+
     def add(self, messages: Sequence[GroupMessage]) -> None:
         """Queues `messages`. An empty sequence asks for an empty batch."""
-        size = 0
-        for message in messages:
-            size += _size(message)
+        size = _size(messages)
         self.bytes += size
         if self.bytes <= SHORT_BYTES_MAX and not self._groups and not self._in_bulk:
             self._is_short_due = True
@@ -76,7 +78,7 @@ class SendQueue:
             return
         self._is_short_due = self._is_short_due or not messages
         for message in messages:
-            size = _size(message)
+            size = _size((message,))
             if not _keeps_order(message):
                 self._short.append(message)
                 self._short_bytes += size
@@ -145,15 +147,14 @@ def _keeps_order(message: GroupMessage) -> bool:
     return isinstance(body, (AppendRequest, SnapshotChunk))
 
 
-def _size(message: GroupMessage) -> int:
-    body = message[1]
-    if isinstance(body, AppendRequest):
-        size = _MESSAGE_OVERHEAD_BYTES
-        for entry in body.entries:
-            size += _ENTRY_OVERHEAD_BYTES + len(entry.data)
-        return size
-    if isinstance(body, SnapshotChunk):
-        return _MESSAGE_OVERHEAD_BYTES + len(body.data)
-    if isinstance(body, SnapshotAck):
-        return _MESSAGE_OVERHEAD_BYTES + len(body.inventory)
-    return _MESSAGE_OVERHEAD_BYTES
+def _size(messages: Sequence[GroupMessage]) -> int:
+    size = _MESSAGE_OVERHEAD_BYTES * len(messages)
+    for _, body in messages:
+        if isinstance(body, AppendRequest):
+            for entry in body.entries:
+                size += _ENTRY_OVERHEAD_BYTES + len(entry.data)
+        elif isinstance(body, SnapshotChunk):
+            size += len(body.data)
+        elif isinstance(body, SnapshotAck):
+            size += len(body.inventory)
+    return size
