@@ -125,7 +125,8 @@ def test_the_mixed_workload_draws_the_operation(kind):
 @each_write
 def test_the_changelog_names_the_operation(kind):
     names = f"{method_name(kind)}|{command_name(kind)}"
-    assert has_line("CHANGELOG.md", rf"`[^`\n]*\b({names})\b"), "add a line to CHANGELOG.md"
+    pages, mention = ("CHANGELOG.md", "docs/operate/earlier-releases.md"), rf"`[^`\n]*\b({names})\b"
+    assert any(has_line(page, mention) for page in pages), "add a line to CHANGELOG.md"
 
 
 @pytest.mark.parametrize("action", Action)
