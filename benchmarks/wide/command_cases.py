@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -26,6 +27,12 @@ _KVSTORE: Final = str(Path(sys.executable).with_name("kvstore"))
 _ROWS: Final = "rows.jsonl"
 _SETS: Final = "sets.resp"
 """The same keys and values as in `_ROWS`, as SET commands."""
+_EDITOR: Final = "sh -c 'printf $$ > \"$0\"'"
+"""Replaces the text of a file with another text each time."""
+_COPY_SCRIPT: Final = (
+    "for _, key in ipairs(redis.call('KEYS', 'w/*')) do"
+    " redis.call('COPY', key, key, 'DB', 1, 'REPLACE') end"
+)
 
 
 @dataclass(frozen=True)
@@ -46,6 +53,7 @@ class _Stores:
                 stdout=output,
                 stderr=subprocess.PIPE,
                 cwd=self.folder,
+                env=os.environ | {"VISUAL": _EDITOR},
                 check=False,
             )
         if ended.returncode:
@@ -53,15 +61,24 @@ class _Stores:
 
     def kvstore(self, words: str, cluster: LocalCluster | None = None) -> None:
         """Runs a command of kvstore, by default on the cluster that has the keys."""
-        self.run(_KVSTORE, *words.split(), f"--endpoints={(cluster or self.cluster).endpoints}")
+        self.run(*self.kvstore_line(words, cluster))
+
+    def kvstore_line(self, words: str, cluster: LocalCluster | None = None) -> list[str]:
+        """Returns the command line that `kvstore` runs."""
+        command, *rest = words.split()
+        return [_KVSTORE, command, f"--endpoints={(cluster or self.cluster).endpoints}", *rest]
 
     def etcdctl(self, words: str) -> None:
         """Runs etcdctl on etcd's leader."""
-        self.run("etcdctl", f"--endpoints={self.etcd}", "--command-timeout=2m", *words.split())
+        self.run(*self.etcdctl_line(words))
 
-    def valkey_cli(self, option: str) -> None:
+    def etcdctl_line(self, words: str) -> list[str]:
+        """Returns the command line that `etcdctl` runs."""
+        return ["etcdctl", f"--endpoints={self.etcd}", "--command-timeout=2m", *words.split()]
+
+    def valkey_cli(self, words: str) -> None:
         """Runs valkey-cli, with the SET commands as its input."""
-        self.run("valkey-cli", "-u", f"redis://{self.valkey}", option, stdin=_SETS)
+        self.run("valkey-cli", "-u", f"redis://{self.valkey}", *shlex.split(words), stdin=_SETS)
 
 
 @contextmanager
@@ -114,6 +131,40 @@ def _restore(stores: _Stores) -> Pair:
     return Pair(ours, partial(time_call, theirs), f"`{program} snapshot restore`")
 
 
+def _copy(stores: _Stores) -> Pair:
+    """kvstore copies to another cluster, and Valkey to another database of the same process."""
+
+    def ours() -> Timing:
+        with LocalCluster() as empty:
+            copy = partial(stores.kvstore, f"copy --prefix w/ --to {empty.endpoints}")
+            return time_call(copy, [*pids(stores.cluster), *pids(empty)], repeats=False)
+
+    theirs = partial(stores.valkey_cli, shlex.join(["EVAL", _COPY_SCRIPT, "0"]))
+    return Pair(ours, partial(time_call, theirs), "`valkey-cli EVAL`, with `COPY`")
+
+
+def _edit(stores: _Stores) -> Pair:
+    get, put = (shlex.join(stores.etcdctl_line(each)) for each in ("get edited", "put edited"))
+    theirs = partial(stores.run, "sh", "-c", f"{get} > text && {_EDITOR} text && {put} < text")
+    return Pair(
+        partial(time_call, partial(stores.kvstore, "edit edited"), pids(stores.cluster)),
+        partial(time_call, theirs),
+        "`etcdctl get` and `put`",
+    )
+
+
+def _fenced_put(stores: _Stores) -> Pair:
+    """A command takes a lock, and a second one writes. etcdctl has no fence to give to its put."""
+    put = shlex.join(stores.kvstore_line("put guarded 1")) + ' --fence "$KVSTORE_LOCK_FENCE"'
+    ours = (*stores.kvstore_line("lock job --"), "sh", "-c", put)
+    theirs = (*stores.etcdctl_line("lock job --"), *stores.etcdctl_line("put guarded 1"))
+    return Pair(
+        partial(time_call, partial(stores.run, *ours), pids(stores.cluster)),
+        partial(time_call, partial(stores.run, *theirs)),
+        "`etcdctl lock` and `put`",
+    )
+
+
 INTERFACE: Final = Interface(
     ("etcd", "etcdctl", "valkey-server", "valkey-cli"),
     {"small": 10, "large": 50_000},
@@ -122,8 +173,16 @@ INTERFACE: Final = Interface(
         "start": partial(_pair, "get w/0/0", "etcdctl", "get w/0/0"),
         "import": partial(_pair, f"import {_ROWS}", "valkey-cli", "--pipe"),
         "export": partial(_pair, "export all.jsonl --all", "etcdctl", "get --prefix w/ -w json"),
+        "export-zstd": partial(
+            _pair, "export all.jsonl.zst --all", "etcdctl", "get --prefix w/ -w json"
+        ),
         "backup": partial(_pair, "backup all.backup --force", "etcdctl", "snapshot save all.db"),
         "restore": _restore,
         "du": partial(_pair, "du --all", "valkey-cli", "--memkeys"),
+        "scan-match": partial(_pair, "scan --all --match w/*/*77", "valkey-cli", "KEYS w/*/*77"),
+        "copy": _copy,
+        "edit": _edit,
+        "fenced-put": _fenced_put,
+        "locks": partial(_pair, "locks --all", "etcdctl", "lease list"),
     },
 )

@@ -59,6 +59,10 @@ _REQUESTS: Final[dict[str, tuple[Callable[[int], Request], Callable[[int], Reque
         lambda size: ("GET", f"/v1/kv?prefix=w/&limit={size}", None),
         lambda _size: _etcd("range", key="w/", range_end="w0"),
     ),
+    "http-match": (
+        lambda size: ("GET", f"/v1/kv?prefix=w/&match=w/*7&limit={size}", None),
+        lambda _size: _etcd("range", key="w/", range_end="w0"),  # etcd has no patterns
+    ),
     "http-txn": (_our_transaction, _their_transaction),
 }
 """For each case, the functions that make kvstore's request and etcd's, given the number of keys."""

@@ -45,6 +45,21 @@ class Caller:
                 pipeline.execute_command(*words)
             return pipeline.execute()
 
+    def write_if_absent(self) -> object:
+        """Watches keys that are absent, and then writes another key in a transaction."""
+        with self.client.pipeline() as pipeline:
+            pipeline.watch(*(f"absent{n}" for n in self.many))
+            pipeline.multi()
+            return pipeline.set("guarded", self.new_value()).execute()
+
+    def subscribe_briefly(self) -> None:
+        """Subscribes to channels, unsubscribes again, and waits for all confirmations."""
+        with self.client.pubsub() as subscriber:
+            for change in (subscriber.subscribe, subscriber.unsubscribe):
+                change(*(f"channel{n}" for n in self.many))
+                for _ in self.many:
+                    subscriber.parse_response()
+
     def pick(self, prefix: str) -> str:
         """Returns the name of a random key or element that exists."""
         return f"{prefix}{self._random.randrange(self.size)}"
@@ -77,6 +92,9 @@ CALLS: Final[dict[str, Callable[[Caller], object]]] = {
     "MULTI-SET": lambda c: c.pipeline((("SET", f"k{n}", VALUE) for n in c.many), is_multi=True),
     "script-HGET": lambda c: c.send("EVAL", _SCRIPT, 1, "hash", len(c.many)),
     "SCAN": lambda c: list(c.client.scan_iter("k*", count=_AT_ONCE)),
+    "KEYS-match": lambda c: c.send("KEYS", "k*77"),
+    "WATCH-absent": Caller.write_if_absent,
+    "SUBSCRIBE": Caller.subscribe_briefly,
     "HGET": lambda c: c.send("HGET", "hash", c.pick("f")),
     "HSET": lambda c: c.send("HSET", "hash", c.pick("f"), c.new_value()),
     "HMGET": lambda c: c.send("HMGET", "hash", *(c.pick("f") for _ in c.many)),

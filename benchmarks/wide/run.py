@@ -6,7 +6,7 @@ One caller makes one call at a time, at a small and at a large size:
             20,000 elements, and a call on many keys or elements names 10 or 1,000.
   http      The HTTP gateway beside etcd's JSON gateway, with 10 or 1,000 keys. A transaction
             puts 10 or 100 keys.
-  commands  The start of a command, import, export, backup, restore and du, beside etcdctl and
+  commands  Whole commands, such as get, import, restore, copy and edit, beside etcdctl and
             valkey-cli, with 10 or 50,000 keys.
 
 kvstore and etcd have three nodes each. After a warm-up, each round runs all cases in a new order,
