@@ -17,7 +17,7 @@ from kvstore.backup.file_format import BackupFooter, BackupHeader
 from kvstore.backup.reader import BackupReader, Chunk
 from kvstore.cluster.errors import RAISE_LIMIT
 from kvstore.cluster.partition.map import ClusterSettings
-from kvstore.codec.record import decode_record, record_expiry_ms
+from kvstore.codec.record import record_expiry_ms, record_value
 from kvstore.codec.text import counted
 from kvstore.console.printing import (
     shortened,
@@ -60,18 +60,24 @@ def check_backup(
 
 
 def _check_limits(row: Row[bytes], settings: ClusterSettings) -> None:
-    key, size, limit = f"key {shortened(row.key)}", len(row.key), f"{settings.key_bytes_max}"
-    if size <= settings.key_bytes_max:
-        key, size = f"the value of {key}", len(row.value)
-        if size <= settings.value_bytes_max:
-            return
-        limit = f"{settings.value_bytes_max}; {RAISE_LIMIT}"
-    raise InvalidArgument(f"{key} has {size} bytes; the cluster's limit is {limit}")
+    if len(row.key) > settings.key_bytes_max:
+        raise InvalidArgument(
+            f"key {shortened(row.key)} has {len(row.key)} bytes; the cluster's limit is"
+            f" {settings.key_bytes_max}"
+        )
+    if len(row.value) > settings.value_bytes_max:
+        raise InvalidArgument(
+            f"the value of key {shortened(row.key)} has {len(row.value)} bytes; the cluster's limit"
+            f" is {settings.value_bytes_max}; {RAISE_LIMIT}"
+        )
 
 
 def _rows(chunk: Chunk) -> list[Row[bytes]]:
-    found = ((key, decode_record(record)) for key, record in chunk if not is_gateway_state(key))
-    return [Row(key, each.value, each.expiry_ms) for key, each in found]
+    return [
+        Row(key, record_value(record), record_expiry_ms(record))
+        for key, record in chunk
+        if not is_gateway_state(key)
+    ]
 
 
 def backup_rows(

@@ -172,11 +172,12 @@ class _ReadAhead:
         try:
             for row in rows:
                 with self._lock:
-                    self._lock.wait_for(lambda: self._bytes < _READ_AHEAD_BYTES)
+                    while self._bytes >= _READ_AHEAD_BYTES:
+                        self._lock.wait()
                     self._rows.append(row)
                     self._bytes += len(row.key) + len(row.value) + _ROW_OVERHEAD_BYTES
-                if not self._has_update.is_set():
-                    self._wake_consumer()
+                    if len(self._rows) == 1:
+                        self._wake_consumer()
         except Exception as problem:
             self._problem = problem
         with self._lock:

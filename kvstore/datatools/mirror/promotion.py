@@ -187,10 +187,9 @@ async def finish_restored_standby(client: AsyncClient, warn: Warn, age: BackupAg
 
 
 async def mirrored_prefixes(client: AsyncClient) -> list[bytes]:
-    """Returns the prefixes that have a mirror's state key. This reads all keys."""
-    async with aclosing(client.scan_keys()) as keys:
-        found = [key async for key in keys if key.endswith(STATE_KEY_SUFFIX)]
-    return [key.removesuffix(STATE_KEY_SUFFIX) for key in found]
+    """Returns the prefixes that have a mirror's state key. The nodes read all keys for this."""
+    async with aclosing(client.scan_keys(match=b"*" + STATE_KEY_SUFFIX)) as keys:
+        return [key.removesuffix(STATE_KEY_SUFFIX) async for key in keys]
 
 
 async def load_state(client: AsyncClient, prefix: bytes) -> MirrorState | None:
