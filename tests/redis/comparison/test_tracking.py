@@ -65,10 +65,10 @@ async def heard_until_pong(connection: Connection, lines: list[str]) -> list[Any
 async def test_replies_and_invalidations_arrive_in_the_same_order_as_from_redis(
     redis_port: int, options: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def watch_nothing(tracking: UserTracking, keys: Any, first_try: Any) -> None:
+    async def watch_nothing(tracking: UserTracking, keys: Any, on_start: Any) -> None:
         """All writes pass through the gateway, so its watch would report only echoes."""
         tracking.table.watched.add(keys)
-        first_try.set_result(None)
+        on_start()
         await asyncio.Event().wait()
 
     async def run(port: int) -> list[Any]:

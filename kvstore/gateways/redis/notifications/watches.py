@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Final
 
-from kvstore import AsyncClient, AsyncWatch, Change, ChangeKind, KVStoreError
+from kvstore import AsyncClient, AsyncWatch, Change, ChangeKind
 from kvstore.client import gateway_hooks
+from kvstore.gateways.redis.core.followers import Followers, OnStart
 from kvstore.gateways.redis.core.layout import KeyLayout
 
 _CATCH_UP_S: Final = 0.005
@@ -22,14 +23,14 @@ def expired_in(layout: KeyLayout, change: Change[bytes]) -> int | None:
     return database if change.key < layout.key_range(database)[1] else None
 
 
-class WatchGroup:
+class WatchGroup(Followers[bytes]):
     """Runs one watch for each prefix, and delivers their changes to one function."""
 
     def __init__(
         self,
         client: AsyncClient,
         on_change: Callable[[Change[bytes]], None],
-        on_lost: Callable[[bytes, KVStoreError], None],
+        on_lost: Callable[[bytes, Exception], None],
         *,
         has_messages: bool,
         ignored: bytes = b"",
@@ -40,15 +41,11 @@ class WatchGroup:
         order of their commits, whatever their prefixes. The nodes do not send the changes under
         the longer prefix `ignored`.
         """
+        super().__init__(self._watch_prefix, on_lost)
         self._client = client
         self._on_change = on_change
-        self._on_lost = on_lost
         self._has_messages = has_messages
         self._ignored = ignored
-        self._followers: dict[bytes, asyncio.Task[None]] = {}
-        self._starts: dict[bytes, asyncio.Future[KVStoreError | None]] = {}
-        """Each completes when its watch runs, or with the reason why the watch has not started."""
-        self._tasks: set[asyncio.Task[None]] = set()
         self._running: list[AsyncWatch[bytes]] = []
         self._pending: list[Change[bytes]] = []
         """The changes that wait for other watches to catch up, newest first."""
@@ -58,50 +55,17 @@ class WatchGroup:
         """Whether any watch runs."""
         return bool(self._running)
 
-    def follow(self, prefixes: Collection[bytes]) -> None:
-        """Starts the watches of `prefixes` that do not run yet, and stops all others."""
-        for prefix in [each for each in self._followers if each not in prefixes]:
-            self._followers[prefix].cancel()
-            self._forget(prefix, None)
-        for prefix in prefixes:
-            if prefix not in self._followers:
-                self._starts[prefix] = asyncio.get_running_loop().create_future()
-                task = self._followers[prefix] = asyncio.create_task(self._run(prefix))
-                self._tasks.add(task)
-                task.add_done_callback(self._tasks.discard)
-
-    async def wait_started(self) -> None:
-        """Waits until all watches run. Raises the error of a watch that could not start."""
-        for start in list(self._starts.values()):
-            if problem := await asyncio.shield(start):
-                raise problem
-
-    async def aclose(self) -> None:
-        """Stops all watches, and waits until they have closed."""
-        self.follow(())
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
-    def _forget(self, prefix: bytes, problem: KVStoreError | None) -> None:
-        del self._followers[prefix]
-        if not (start := self._starts.pop(prefix)).done():
-            start.set_result(problem)
-
-    async def _run(self, prefix: bytes) -> None:
-        try:
-            watch = self._client.watch(prefix=prefix, keys_only=not self._has_messages)
-            if self._ignored.startswith(prefix):
-                gateway_hooks.leave_out(watch, self._ignored)
-            async with watch:
-                self._starts[prefix].set_result(None)
-                self._running.append(watch)
-                try:
-                    await self._deliver_all(watch)
-                finally:
-                    self._running.remove(watch)
-        except KVStoreError as problem:
-            if self._followers.get(prefix) is asyncio.current_task():
-                self._forget(prefix, problem)
-                self._on_lost(prefix, problem)
+    async def _watch_prefix(self, prefix: bytes, on_start: OnStart) -> None:
+        watch = self._client.watch(prefix=prefix, keys_only=not self._has_messages)
+        if self._ignored.startswith(prefix):
+            gateway_hooks.leave_out(watch, self._ignored)
+        async with watch:
+            on_start()
+            self._running.append(watch)
+            try:
+                await self._deliver_all(watch)
+            finally:
+                self._running.remove(watch)
 
     async def _deliver_all(self, watch: AsyncWatch[bytes]) -> None:
         while changes := await watch.take():

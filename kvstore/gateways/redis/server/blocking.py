@@ -13,12 +13,12 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, Final
 
 from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError, WatchesDisabled
 from kvstore.client import gateway_hooks
 from kvstore.gateways.redis.core.command import CommandCall
+from kvstore.gateways.redis.core.followers import Followers, OnStart
 from kvstore.gateways.redis.core.replies import NULL_ARRAY
 from kvstore.gateways.redis.core.transaction import CommandBlocked
 from kvstore.gateways.redis.server.failures import passes_by_itself
@@ -102,9 +102,8 @@ class JobBlocked(Exception):
 
 @dataclass(slots=True)
 class _WatchedKey:
-    """The task that watches one key for changes, and the blocked commands that wait for it."""
+    """The blocked commands that wait for one key, and how often this gateway has written it."""
 
-    task: asyncio.Task[None]
     waiters: dict[BlockedCommand, None] = field(default_factory=dict)
     commits: int = 0
 
@@ -120,7 +119,7 @@ class BlockedCommands:
         self._wake = wake
         self._keys: dict[bytes, _WatchedKey] = {}
         self._lingering: dict[bytes, asyncio.TimerHandle] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._followers = Followers(self._watch, self._on_lost, _pause_after)
         self._read_only_check: asyncio.Task[None] | None = None
 
     def __bool__(self) -> bool:
@@ -150,18 +149,14 @@ class BlockedCommands:
         """Queues `waiter`. Call before another transaction of this gateway can use its keys."""
         for key in waiter.keys:
             if key not in self._keys:
-                task = asyncio.create_task(self._watch(key))
-                self._keys[key] = _WatchedKey(task)
-                self._tasks.add(task)
-                task.add_done_callback(partial(self._on_watch_done, key))
+                self._keys[key] = _WatchedKey()
+                self._followers.add(key)
             elif key in self._lingering:
                 self._lingering.pop(key).cancel()
             self._keys[key].waiters[waiter] = None
         waiter.result.add_done_callback(lambda _result: self._remove(waiter))
         if self._read_only_check is None or self._read_only_check.done():
             self._read_only_check = asyncio.create_task(self._refuse_read_only_pops())
-            self._tasks.add(self._read_only_check)
-            self._read_only_check.add_done_callback(self._tasks.discard)
 
     async def wait(self, waiter: BlockedCommand) -> JobResult:
         """Waits until `waiter` has a result or times out, and returns the result."""
@@ -198,7 +193,8 @@ class BlockedCommands:
             self._close(key)
         if self._read_only_check is not None:
             self._read_only_check.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+            await asyncio.wait([self._read_only_check])
+        await self._followers.aclose()
 
     def _remove(self, waiter: BlockedCommand) -> None:
         loop = asyncio.get_running_loop()
@@ -214,29 +210,30 @@ class BlockedCommands:
     def _close(self, key: bytes) -> None:
         if key in self._lingering:
             self._lingering.pop(key).cancel()
-        self._keys.pop(key).task.cancel()
+        del self._keys[key]
+        self._followers.discard(key)
 
-    async def _watch(self, key: bytes) -> None:
-        while True:
-            try:
-                async with self._client.watch(key, keys_only=True) as watch:
-                    self._wake(key)  # it may have changed since its waiters read it
-                    while changes := await watch.take():
-                        if any(change.kind is ChangeKind.PUT for change in changes) or (
-                            not self.has(key) or any(each.wakes_on_delete for each in self.of(key))
-                        ):
-                            self._wake(key)
-            except WatchesDisabled:
-                await self._poll(key)
-            except KVStoreError as problem:
-                if not passes_by_itself(problem) and not isinstance(problem, HistoryGone):
-                    raise
-            await asyncio.sleep(RETRY_S)
+    async def _watch(self, key: bytes, on_start: OnStart) -> None:
+        try:
+            async with self._client.watch(key, keys_only=True) as watch:
+                on_start()
+                self._wake(key)  # it may have changed since its waiters read it
+                while changes := await watch.take():
+                    if any(change.kind is ChangeKind.PUT for change in changes) or (
+                        not self.has(key) or any(each.wakes_on_delete for each in self.of(key))
+                    ):
+                        self._wake(key)
+        except WatchesDisabled:
+            for _ in range(_POLLS_MAX):
+                self._wake(key)
+                await asyncio.sleep(RETRY_S)
+            raise
 
-    async def _poll(self, key: bytes) -> None:
-        for _ in range(_POLLS_MAX):
-            self._wake(key)
-            await asyncio.sleep(RETRY_S)
+    def _on_lost(self, key: bytes, problem: Exception) -> None:
+        if key not in self._followers:
+            for waiter in self.of(key):
+                waiter.end(problem)
+            self._close(key)
 
     async def _refuse_read_only_pops(self) -> None:
         """Tells the workers that a switchover has left behind. On empty keys, a pop writes nothing
@@ -253,11 +250,8 @@ class BlockedCommands:
     def _pops_of(self, key: bytes) -> list[BlockedCommand]:
         return [each for each in self.of(key) if each.call.command.name != "XREAD"]
 
-    def _on_watch_done(self, key: bytes, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        problem = None if task.cancelled() else task.exception()
-        if isinstance(problem, Exception) and key in self._keys and self._keys[key].task is task:
-            waiters = self.of(key)
-            self._close(key)
-            for waiter in waiters:
-                waiter.end(problem)
+
+def _pause_after(problem: Exception) -> float | None:
+    """Returns when to watch a key again, or None if its waiters must get the error."""
+    may_pass = passes_by_itself(problem) or isinstance(problem, HistoryGone | WatchesDisabled)
+    return RETRY_S if may_pass else None

@@ -218,7 +218,7 @@ class Subscriptions:
         self._messages.follow(messages)
         self._expiries.follow(expiring)
 
-    def _on_lost(self, prefix: bytes, problem: KVStoreError) -> None:
+    def _on_lost(self, prefix: bytes, problem: Exception) -> None:
         self._drop(f"messages may have been lost: {problem}", only_listeners=prefix != self._prefix)
 
     def _drop(self, reason: str, *, only_listeners: bool) -> None:

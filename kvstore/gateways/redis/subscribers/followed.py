@@ -12,6 +12,7 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 from kvstore import KVStoreError, Unavailable
+from kvstore.gateways.redis.core.followers import Followers, OnStart
 from kvstore.gateways.redis.core.glob import compile_glob
 from kvstore.gateways.redis.notifications.channels import RESERVED
 from kvstore.gateways.redis.subscribers.stored import CHANNEL, PATTERN, StoredCounts, parse_count
@@ -36,9 +37,9 @@ class FollowedCounts:
         """By topic and owner."""
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
         self._login: StoredCounts | None = None
-        """The login whose client runs the watch."""
-        self._task: asyncio.Task[None] | None = None
-        self._start: asyncio.Future[Unavailable | None] | None = None
+        """The login whose client runs the watch, once the copy is loaded."""
+        self._follower = Followers(self._watch, self._forget)
+        """Has at most one login."""
         self._refused_until_s = 0.0
         self._revision = 0
         """The revision of the newest lease in the copy. A change writes its lease last."""
@@ -47,17 +48,14 @@ class FollowedCounts:
 
     async def follow(self, login: StoredCounts) -> None:
         """Brings the copy up to date, or loads it if `login` may. Raises Unavailable."""
-        if self._start is not None and self._start.done():
-            if self._login is not None and self._take_check():
+        if self._login is not None:
+            if self._take_check():
                 await self._catch_up(self._login)
             return
-        if self._start is None:
-            if not login.may_read or asyncio.get_running_loop().time() < self._refused_until_s:
-                return
-            self._login, self._start = login, asyncio.Future()
-            self._task = asyncio.create_task(self._run(login, self._start))
-        if problem := await asyncio.shield(self._start):
-            raise problem.with_traceback(None)
+        is_paused = asyncio.get_running_loop().time() < self._refused_until_s
+        if login.may_read and not (self._follower or is_paused):
+            self._follower.add(login)
+        await self._follower.wait_started()
 
     def count(self, channel: bytes) -> int:
         """Returns how many subscriptions on other gateways match `channel`."""
@@ -75,9 +73,9 @@ class FollowedCounts:
 
     async def release(self, login: StoredCounts) -> None:
         """Stops the watch if it uses `login`. The next PUBLISH starts another."""
-        if self._task is not None and login is self._login:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        if login in self._follower:
+            self._forget(login)
+            await self._follower.aclose()
 
     def _take_check(self) -> bool:
         if (second := int(asyncio.get_running_loop().time())) != self._checks_second:
@@ -105,33 +103,33 @@ class FollowedCounts:
             await self._has_advanced.wait()
         return self._owners.keys() <= stored.keys()
 
-    async def _run(self, login: StoredCounts, start: asyncio.Future[Unavailable | None]) -> None:
-        client, outage = login.store.client, None
+    async def _watch(self, login: StoredCounts, on_start: OnStart) -> None:
         try:
             if (watch := await login.store.optional_watches.start(prefix=login.prefix)) is None:
                 self._pause()  # without a history, nobody can subscribe
                 return
             # The watch repeats some changes that the scan has seen, and so ends in the same state.
             async with aclosing(watch):
-                async for key, record in client.scan_records(prefix=login.prefix):
+                async for key, record in login.store.client.scan_records(prefix=login.prefix):
                     self._note(login, key, record.value, record.mod_revision)
-                start.set_result(None)
+                self._login = login
+                on_start()
                 while changes := await watch.take():
                     for change in changes:
                         self._note(login, change.key, change.value, change.revision)
-        except Unavailable as problem:
-            outage = problem
+        except Unavailable:
+            raise
         except KVStoreError:
-            if not start.done():
+            if self._login is None:
                 self._pause()
-        finally:
-            self._owners, self._counts, self._matchers = {}, {}, {}
-            self._login, self._start, self._revision = None, None, 0
-            if not start.done():
-                start.set_result(outage)
+        self._forget(login)
 
     def _pause(self) -> None:
         self._refused_until_s = asyncio.get_running_loop().time() + _REFUSED_S
+
+    def _forget(self, _login: StoredCounts, _problem: Exception | None = None) -> None:
+        self._owners, self._counts, self._matchers = {}, {}, {}
+        self._login, self._revision = None, 0
 
     def _note(self, login: StoredCounts, key: bytes, value: bytes | None, revision: int) -> None:
         if key.startswith(login.counts_prefix):

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final
 
 from kvstore import AsyncWatch, KVStoreError, Outcome, PermissionDenied, Unauthenticated
 from kvstore.client import gateway_hooks
+from kvstore.gateways.redis.core.followers import Followers, OnStart
 from kvstore.gateways.redis.core.observers import WriteMarks
 from kvstore.gateways.redis.core.store import UserStore
 from kvstore.gateways.redis.tracking.echoes import Echoes
@@ -43,10 +44,8 @@ class UserTracking:
         self._check_s = min(CHECK_S, timeout_s / 4)
         self._databases: set[int] = set()
         """The databases in which trackers have read."""
-        self._followers: dict[KeyRange, asyncio.Task[None]] = {}
-        self._starting: set[asyncio.Future[None]] = set()
-        """A future for each new follower, until its first watch has started or failed."""
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._followers = Followers(self._watch, self._lose, self._pause_after)
+        self._supervisor: asyncio.Task[None] | None = None
         self._echoes = Echoes()
 
     # --- trackers and their requests
@@ -55,8 +54,8 @@ class UserTracking:
         """Starts the watches of `databases`, and gives them a moment. Call `add` afterwards."""
         self._databases.update(databases)
         self._update_watches()
-        if self._starting:
-            await asyncio.wait(self._starting, timeout=CHECK_S)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._followers.wait_started(), CHECK_S)
 
     def add(self, tracker: Tracker) -> None:
         """Adds `tracker`, or only its new prefixes."""
@@ -64,7 +63,7 @@ class UserTracking:
         self._update_watches()
         if self._store.observer is None:
             self._store.observer = self
-            self._start(self._supervise())
+            self._supervisor = asyncio.create_task(self._supervise())
 
     def remove(self, tracker: Tracker) -> None:
         """Removes `tracker`. The watches end with the last one."""
@@ -75,7 +74,9 @@ class UserTracking:
     async def aclose(self) -> None:
         """Ends the watches, and waits until they have closed."""
         self._stop()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._followers.aclose()
+        if self._supervisor is not None:
+            await asyncio.wait([self._supervisor])
 
     def begin(self, tracker: Tracker, read: list[bytes], declared: list[bytes]) -> TrackedRequest:
         """Registers a request that will `read` stored keys, and may read the `declared` ones."""
@@ -109,19 +110,12 @@ class UserTracking:
 
     # --- watches
 
-    def _start(self, job: Awaitable[None]) -> asyncio.Task[None]:
-        task = asyncio.ensure_future(job)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
-
     def _stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+        if self._supervisor is not None:
+            self._supervisor.cancel()
+        self._followers.follow(())
         self._store.observer = None
-        self._followers = {}
         self._databases = set()
-        self._starting = set()
         self.table.readable = []
         self.table.watched.clear()
         self._echoes.forget()
@@ -144,56 +138,28 @@ class UserTracking:
         for database in sorted(self._databases):
             wanted += self._store.rights.reads.parts_of(*self._store.layout.key_range(database))
         self.table.readable = wanted
-        for keys in sorted(self._followers.keys() - wanted):
-            self._followers.pop(keys).cancel()
+        self._followers.follow(wanted)
+        for keys in self.table.watched.difference(wanted):
             self._lose(keys)
-        for keys in wanted:
-            if keys not in self._followers:
-                self._start_follower(keys)
 
-    def _start_follower(self, keys: KeyRange) -> None:
-        first_try = asyncio.get_running_loop().create_future()
-        self._starting.add(first_try)
-        first_try.add_done_callback(self._starting.discard)
-        self._followers[keys] = self._start(self._follow(keys, first_try))
-
-    def _lose(self, keys: KeyRange) -> None:
+    def _lose(self, keys: KeyRange, _problem: Exception | None = None) -> None:
         if keys in self.table.watched:
             self.table.watched.remove(keys)
             self._echoes.forget()  # after a rollback, revisions repeat
             self.table.invalidate_all()
 
-    async def _follow(self, keys: KeyRange, first_try: asyncio.Future[None]) -> None:
-        """Watches `keys`, and starts again after each failure."""
-        while True:
-            pause_s = self._check_s
-            try:
-                await self._watch(keys, first_try)
-            except* PermissionDenied, Unauthenticated:
-                pause_s = _REFUSED_S
-            except* KVStoreError:
-                pass
-            finally:
-                _resolve(first_try)
-                if self._is_follower(keys):
-                    self._lose(keys)
-            # A TaskGroup that is ending with an error swallows a cancellation.
-            if not self._is_follower(keys):
-                return
-            await asyncio.sleep(pause_s)
+    def _pause_after(self, problem: Exception) -> float:
+        is_refused = isinstance(problem, PermissionDenied | Unauthenticated)
+        return _REFUSED_S if is_refused else self._check_s
 
-    def _is_follower(self, keys: KeyRange) -> bool:
-        """Returns whether the current task is still the one that should watch `keys`."""
-        return self._followers.get(keys) is asyncio.current_task()
-
-    async def _watch(self, keys: KeyRange, first_try: asyncio.Future[None]) -> None:
+    async def _watch(self, keys: KeyRange, on_start: OnStart) -> None:
         """Delivers the changes of `keys` until their watch fails or falls behind."""
         start, end = keys
         watch = self._store.client.watch(start=start, end=end, keys_only=True)
         async with aclosing(watch), watch:  # closes it even if its start is cancelled
             self.table.watched.add(keys)
             self.table.settle_missed(includes_broadcasts=True)
-            _resolve(first_try)
+            on_start()
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._deliver(watch))
                 await self._keep_checking(watch)
@@ -206,15 +172,7 @@ class UserTracking:
             await gateway_hooks.catch_up(watch)
 
     async def _deliver(self, watch: AsyncWatch[bytes]) -> None:
-        while True:
-            changes = await watch.take(_TAKEN_MAX)
-            if not changes:  # the watch has closed
-                return
+        while changes := await watch.take(_TAKEN_MAX):
             keys = await self._echoes.keys_changed_by_others(changes)
             self.table.invalidate(keys)
             self.table.broadcast(keys)
-
-
-def _resolve(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
