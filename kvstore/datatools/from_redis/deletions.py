@@ -16,7 +16,8 @@ from typing import Final
 
 from kvstore import AsyncTransaction
 from kvstore.datatools.from_redis.copier import TTL_TOLERANCE_S
-from kvstore.datatools.from_redis.journal import Entry, Journal, KeyState
+from kvstore.datatools.from_redis.entry import Entry
+from kvstore.datatools.from_redis.journal import Journal, KeyState
 from kvstore.datatools.from_redis.source import KEYS_PER_BATCH, RedisSource
 from kvstore.datatools.from_redis.tally import Tally
 from kvstore.datatools.from_redis.target import GatewayTarget

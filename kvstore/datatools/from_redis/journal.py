@@ -1,11 +1,7 @@
 """The record of what imports have written, which alone permits overwriting or deleting a key.
 
-Each imported key has an entry under `PREFIX imports/DATABASE/keys/` and the hash of its name: a
-MessagePack array of the format's version and the fields of `Entry`. The entry commits together with
-the key, so an entry without its key shows a delete. It expires shortly after the key.
-
-Version 1 has records directly under `imports/DATABASE/`, written before their keys: arrays of the
-version, the server's address and run id, and pairs of a name and a checksum.
+Each imported key has an entry (entry.py). The entry commits together with the key, so an entry
+without its key shows a delete. It expires shortly after the key.
 """
 
 from __future__ import annotations
@@ -14,47 +10,25 @@ import math
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-import msgpack
-from xxhash import xxh3_64_intdigest, xxh3_128_hexdigest
+from xxhash import xxh3_64_intdigest
 
 from kvstore import AsyncTransaction, Compare, Put, Record, TransactionConflict
+from kvstore.datatools.from_redis import old_journal
 from kvstore.datatools.from_redis.elements import without_cached_count
+from kvstore.datatools.from_redis.entry import Entry, decode_entry, entry_key
 from kvstore.datatools.from_redis.source import KEYS_PER_BATCH, RedisSource
 from kvstore.datatools.from_redis.target import GatewayTarget
 from kvstore.datatools.from_redis.tasks import run_all
 from kvstore.gateways.redis.core.store import TTL_MS_MAX, ttl_s
 
-_VERSION: Final = 2
 _GRACE_MS: Final = 30_000
 """How long an entry outlives its key. The two may expire by the clocks of different partitions."""
 _SKEW_MS: Final = 2000
 """How much later than its key's TTL an entry's TTL may begin, since partitions apply in turn."""
 _PARTS: Final = 4
 _PART_KEYS_MIN: Final = 16
-
-
-class Entry(NamedTuple):
-    """What an import has last written to a key."""
-
-    name: bytes
-    checksums: Sequence[int]
-    """Of the stored value. A collection's root has the checksums of its pages. Empty if the import
-    has only listed the key."""
-    version: int
-    """The key's version after the write, or 0 if the import found the key and did not write it."""
-    address: str
-    run_id: str
-    replication_id: str | None
-    """None if the entry was converted: it then has several writes, and does not show their TTL."""
-    listed_for: str | None = None
-    """The run id of a server that lacks the key, once an import has said so. If that is `run_id`,
-    the server has deleted the key with most others, and only --overwrite follows that."""
-
-    def encode(self) -> bytes:
-        """Returns the stored form."""
-        return bytes(msgpack.packb((_VERSION, *self)))
 
 
 class KeyState(NamedTuple):
@@ -69,7 +43,7 @@ class KeyState(NamedTuple):
     @property
     def entry(self) -> Entry | None:
         """The decoded entry."""
-        return _decode(self.entry_record.value) if self.entry_record else None
+        return decode_entry(self.entry_record.value) if self.entry_record else None
 
     @property
     def expiry_ms(self) -> float:
@@ -92,6 +66,7 @@ class Journal:
         self._key = partial(target.layout.key, database)
         self._prefix = b"%bimports/%d/" % (target.layout.prefix, database)
         self._entries = self._prefix + b"keys/"
+        self._entry_key = partial(entry_key, self._entries)
 
     async def read(
         self, names: Sequence[bytes], entry_records: dict[bytes, Record] | None = None
@@ -115,7 +90,7 @@ class Journal:
         batch: list[Entry] = []
         async with aclosing(self._client.scan(prefix=self._entries)) as stored:
             async for _, value in stored:
-                if entry := _decode(value):
+                if entry := decode_entry(value):
                     batch.append(entry)
                 if len(batch) == KEYS_PER_BATCH:
                     yield batch
@@ -129,22 +104,14 @@ class Journal:
             return "no import wrote its value in kvstore"
         if entry is None:
             return None
-        is_converted = entry.replication_id is None
+        if entry.replication_id is None:
+            return old_journal.foreign_write(entry, record)
         if record is None:
-            if is_converted:
-                return "it was deleted in kvstore, or an import of 0.4.0 did not get to write it"
             left_ms = await self._left_ms(state.entry_key, state.entry_record)
             has_expired = left_ms <= _GRACE_MS + _SKEW_MS
             return None if has_expired else "it was deleted in kvstore since it was imported"
-        # A restore resets the version, and so does a delete. The value and the TTL then decide.
-        sums = map(xxh3_64_intdigest, (without_cached_count(record.value), record.value))
-        if (
-            record.version <= entry.version
-            and any(each in entry.checksums for each in sums)
-            and (is_converted or await self._has_imported_ttl(state))
-        ):
-            return None
-        return "it has changed in kvstore since it was imported"
+        is_imported = entry.describes(record) and await self._has_imported_ttl(state)
+        return None if is_imported else "it has changed in kvstore since it was imported"
 
     async def _has_imported_ttl(self, state: KeyState) -> bool:
         if not (state.record and state.record.expiry_ms):
@@ -220,40 +187,5 @@ class Journal:
         return [old for old, new in zip(states, current, strict=True) if old == new]
 
     async def convert(self) -> None:
-        """Replaces the records of version 1 by entries."""
-        async with aclosing(self._client.scan_keys(start=self._prefix, end=self._entries)) as keys:
-            async for key in keys:
-                await self._client.run(partial(self._convert_record, key))
-
-    async def _convert_record(self, key: bytes, txn: AsyncTransaction[bytes]) -> None:
-        if not (fields := _fields(await txn.get(key) or b"", 1)):
-            return
-        address, run_id, written = fields
-        found = await txn.get_many([self._entry_key(name) for name, _ in written])
-        for name, checksum in written:
-            entry = Entry(name, [checksum], 1, address, run_id, None)
-            if old := _decode(found.get(self._entry_key(name), b"")):
-                entry = entry._replace(
-                    checksums=[*old.checksums, checksum], version=old.version + 1
-                )
-                if old.run_id == self._source.run_id:  # the only proof that is still of use
-                    entry = entry._replace(address=old.address, run_id=old.run_id)
-            txn.put(self._entry_key(name), entry.encode())
-        txn.delete(key)
-
-    def _entry_key(self, name: bytes) -> bytes:
-        return self._entries + xxh3_128_hexdigest(name).encode()
-
-
-def _decode(value: bytes) -> Entry | None:
-    fields = _fields(value, _VERSION)
-    return Entry(*fields) if len(fields) == len(Entry._fields) else None
-
-
-def _fields(value: bytes, version: int) -> Sequence[Any]:
-    """Returns the fields after the version, or none if `value` has another format."""
-    try:
-        found, *fields = msgpack.unpackb(value)
-    except ValueError, TypeError:
-        return ()
-    return fields if found == version else ()
+        """Takes over what a journal of an earlier format has recorded."""
+        await old_journal.convert(self._client, self._prefix, self._entries, self._source.run_id)
