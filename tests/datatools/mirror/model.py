@@ -132,10 +132,10 @@ class World:
         self[at].versions |= {(run, each) for each in partitions}
         return self[at].entries
 
-    def set_entry(self, at: str, partition: int, entry: Entry | None, run: str = "") -> bool:
-        """With `run`, changes the entry only at the version which that run has read."""
+    def set_entry(self, at: str, partition: int, entry: Entry | None, run: str) -> bool:
+        """Changes the entry only at the version which `run` has read."""
         cluster = self[at]
-        if run and (run, partition) not in cluster.versions:
+        if (run, partition) not in cluster.versions:
             return False
         cluster.entries = tuple(entry if p == partition else cluster.entries[p] for p in PARTITIONS)
         cluster.versions = frozenset(each for each in cluster.versions if each[1] != partition)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from itertools import combinations_with_replacement
 
 import pytest
 
-from tests.datatools.mirror import model
+from tests.datatools.mirror import model, model_commands, model_mistakes
 from tests.datatools.mirror.model import Cluster, Command, World, alone, search
-from tests.datatools.mirror.model_commands import Current, Released, Undoing
 
 COMMANDS = ("switchover A", "switchover B", "force A", "promote B", "restore A", "mirror A")
 EARLIER = {
@@ -19,12 +19,10 @@ EARLIER = {
 }
 
 
-def faults(
-    release: type, start: str, *names: str, has_stray_writers: bool = False
-) -> dict[str, list[model.Step]]:
+def faults(start: str, *names: str, has_stray_writers: bool = False) -> dict[str, list[model.Step]]:
     def command(name: str) -> Command:
         method, at = name.split()
-        return Command(getattr(release, method), (at,))
+        return Command((vars(model_commands) | vars(model_mistakes))[method], (at,))
 
     source = Cluster(is_full=start == "full", has_dead_transaction=start == "dead transaction")
     world = World(source, Cluster(), has_stray_writers=has_stray_writers)
@@ -35,48 +33,47 @@ def faults(
     return search(world, [*map(command, names)], [*map(command, remedies)])
 
 
-FAULTS_OF_0_4_0 = [
-    (model.LOST_WRITE, "standby", ("switchover A", "force A")),
-    (model.LOST_WRITE, "empty", ("restore A", "force A")),
-    (model.LOST_WRITE, "empty", ("restore A", "restore A")),
-    (model.LOST_WRITE, "standby", ("mirror A", "promote B")),
-    (model.HALF_RESTORE, "empty", ("switchover A", "restore A")),
-    (model.HALF_RESTORE, "standby", ("mirror A", "restore A", "promote B")),
-    (model.STUCK, "full", ("switchover A",)),
-    (model.LEFT_READ_ONLY, "dead transaction", ("restore A",)),
-]
-
-
-@pytest.mark.parametrize(("fault", "start", "names"), FAULTS_OF_0_4_0)
-def test_the_search_finds_the_faults_of_release_0_4_0(
-    fault: str, start: str, names: tuple[str, ...]
+@pytest.mark.parametrize(
+    ("fault", "start", "others", "mistaken"),
+    [
+        (model.LOST_WRITE, "standby", (), "switchover_without_a_pause A"),
+        (model.LOST_WRITE, "standby", ("mirror A",), "promote_without_a_warning B"),
+        (model.HALF_RESTORE, "standby", ("mirror A", "restore A"), "promote_whatever_is_there B"),
+        (model.STUCK, "full", (), "switchover_that_needs_space A"),
+        (model.LEFT_READ_ONLY, "dead transaction", (), "restore_without_a_release A"),
+        (model.ERASED, "standby", (), "mirror_without_a_look A"),
+        (model.ERASED, "promoted", (), "mirror_without_a_look A"),
+    ],
+)
+def test_the_search_finds_a_missing_precaution(
+    fault: str, start: str, others: tuple[str, ...], mistaken: str
 ) -> None:
-    assert fault in faults(Released, start, *names)
-    assert not faults(Current, start, *names)
+    has_strays, correct = fault == model.ERASED, re.sub(r"_\w+", "", mistaken)
+    assert fault in faults(start, *others, mistaken, has_stray_writers=has_strays)
+    assert not faults(start, *others, correct, has_stray_writers=has_strays)
 
 
-@pytest.mark.parametrize("start", ["standby", "promoted"])
-def test_the_search_finds_the_writes_that_a_mirror_of_release_0_5_0_erases(start: str) -> None:
-    assert model.ERASED in faults(Undoing, start, "mirror A", has_stray_writers=True)
-    assert not faults(Current, start, "mirror A", has_stray_writers=True)
+@pytest.mark.parametrize("other", ["force A", "restore A", "switchover A"])
+def test_a_restore_beside_another_command_keeps_the_promises(other: str) -> None:
+    assert not faults("empty", "restore A", other)
 
 
 @pytest.mark.parametrize("start", ["empty", "standby", "read-only standby", "promoted"])
 def test_no_two_commands_erase_a_stray_write(start: str) -> None:
     commands = ("mirror A", "read_only_mirror A", "promote B", "switchover A")
     for names in combinations_with_replacement(commands, 2):
-        assert not faults(Current, start, *names, has_stray_writers=True), names
+        assert not faults(start, *names, has_stray_writers=True), names
 
 
 @pytest.mark.parametrize("other", ["mirror A", "read_only_mirror A"])
 def test_a_failback_erases_only_what_it_was_told_to_overwrite(other: str) -> None:
-    assert not faults(Current, "promoted", "failback B", other, has_stray_writers=True)
+    assert not faults("promoted", "failback B", other, has_stray_writers=True)
 
 
 @pytest.mark.parametrize("start", ["empty", "standby", "switched", "full"])
 def test_any_two_commands_keep_the_promises(start: str) -> None:
     for names in combinations_with_replacement(COMMANDS, 2):
-        assert not faults(Current, start, *names), names
+        assert not faults(start, *names), names
 
 
 @pytest.mark.chaos
@@ -92,4 +89,4 @@ def test_any_two_commands_keep_the_promises(start: str) -> None:
     ],
 )
 def test_three_commands_keep_the_promises(start: str, names: tuple[str, ...]) -> None:
-    assert not faults(Current, start, *names)
+    assert not faults(start, *names)
