@@ -70,19 +70,9 @@ def _parse_read(arguments: list[bytes]) -> _XreadArguments:
             case b"COUNT", [argument, *_]:
                 limit = max(parse_int(argument), 0)
             case b"BLOCK", [argument, *_]:
-                block_ms = parse_int(argument, "ERR timeout is not an integer or out of range")
-                if block_ms < 0:
-                    raise RedisError("ERR timeout is negative")
+                block_ms = parse_block_ms(argument)
             case b"STREAMS", [_, *_]:
-                words = arguments[index + 1 :]
-                if len(words) % 2:
-                    raise RedisError(
-                        "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' "
-                        "must be specified."
-                    )
-                return _XreadArguments(
-                    limit, block_ms, words[: len(words) // 2], words[len(words) // 2 :]
-                )
+                return _XreadArguments(limit, block_ms, *split_streams(arguments[index + 1 :]))
             case (b"GROUP" as option, [_, _]) | (b"NOACK" as option, _):
                 raise RedisError(
                     f"ERR The {decode_text(option)} option is only supported by XREADGROUP. You"
@@ -91,6 +81,24 @@ def _parse_read(arguments: list[bytes]) -> _XreadArguments:
             case _:
                 break
     raise syntax_error()
+
+
+def parse_block_ms(word: bytes) -> int:
+    """Parses the argument of the option BLOCK."""
+    block_ms = parse_int(word, "ERR timeout is not an integer or out of range")
+    if block_ms < 0:
+        raise RedisError("ERR timeout is negative")
+    return block_ms
+
+
+def split_streams(words: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+    """Returns the keys and the ids among the arguments of the option STREAMS."""
+    if len(words) % 2:
+        raise RedisError(
+            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be"
+            " specified."
+        )
+    return words[: len(words) // 2], words[len(words) // 2 :]
 
 
 def _read_keys(arguments: list[bytes]) -> list[bytes]:

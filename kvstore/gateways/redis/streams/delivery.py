@@ -7,6 +7,7 @@ from typing import Final
 
 from kvstore.gateways.redis.collections.access import load, save
 from kvstore.gateways.redis.collections.stream_ids import format_id, parse_id
+from kvstore.gateways.redis.collections.stream_reads import parse_block_ms, split_streams
 from kvstore.gateways.redis.core.command import CommandFlag, CommandGroup
 from kvstore.gateways.redis.core.layout import ValueType
 from kvstore.gateways.redis.core.numbers import INT_MAX, parse_int
@@ -51,34 +52,18 @@ def _parse_read(arguments: list[bytes]) -> _GroupRead:
                 read.limit = max(parse_int(number), 0) or INT_MAX
                 index += 2
             case b"BLOCK", [number, *_]:
-                read.block_ms = _parse_block_ms(number)
+                read.block_ms = parse_block_ms(number)
                 index += 2
             case b"NOACK", _:
                 read.needs_ack = False
                 index += 1
             case b"STREAMS", [_, *_]:
-                read.keys, read.ids = _split_streams(arguments[index + 1 :])
+                read.keys, read.ids = split_streams(arguments[index + 1 :])
             case _:
                 raise syntax_error()
     if not has_group:
         raise RedisError("ERR Missing GROUP option for XREADGROUP")
     return read
-
-
-def _parse_block_ms(word: bytes) -> int:
-    block_ms = parse_int(word, "ERR timeout is not an integer or out of range")
-    if block_ms < 0:
-        raise RedisError("ERR timeout is negative")
-    return block_ms
-
-
-def _split_streams(words: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-    if len(words) % 2:
-        raise RedisError(
-            "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be"
-            " specified."
-        )
-    return words[: len(words) // 2], words[len(words) // 2 :]
 
 
 def _read_keys(arguments: list[bytes]) -> list[bytes]:
