@@ -111,7 +111,7 @@ demo: $(READY) ## Start three nodes, load real data, kill a leader, and check th
 PYTEST := $(BIN)/python -m pytest --dist worksteal
 TOOLS := tests/proof tests/mutants tests/checks
 WITHOUT_TOOLS := $(TOOLS:%=--ignore %)
-CLIENT_TESTS := tests/client tests/process/keys tests/compat/test_programs.py tests/testing/test_plugin.py tests/test_lazy_imports.py
+CLIENT_TESTS := tests/client tests/process/keys tests/compat/test_programs.py tests/testing/test_plugin.py tests/test_lazy_imports.py tests/test_introspection.py
 # CI runs the client's slow tests only once, on Python 3.15.
 WITHOUT_CLIENT = $(if $(CLIENT_ELSEWHERE),$(CLIENT_TESTS:%=--ignore %))
 
