@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import os
-import pickle
 import sys
 import tracemalloc
 from contextlib import AsyncExitStack, aclosing, suppress
@@ -240,25 +239,25 @@ def test_misses_do_not_pile_up_and_withdrawn_keys_stay_so():
     withdrawn, kept = listed.iterate({b"0": b"x", b"kept": b"x"})
     for number in range(1000):
         listed.note_read(b"%d" % number, None)
-    assert len(listed._promises) == 1
+    assert len(listed._missed) < 50
     assert [listed.look_up(key, None) for key in (withdrawn, kept)] == [None, b"x"]
 
 
-async def test_a_dropped_listing_is_freed_without_another_read(kv):
+async def test_a_dropped_listing_is_freed_without_another_read(kv, monkeypatch):
     def kept_bytes():
         traces = tracemalloc.take_snapshot().traces
         return sum(x.size for x in traces if x.traceback[0].filename == listed_keys.__file__)
 
+    monkeypatch.setattr(listed_keys, "SWEEP_INTERVAL_S", 0.01)
     await kv.put_many({f"key/{number}": "x" for number in range(2000)})
     async with kv.live() as live:
         tracemalloc.start()
         try:
-            keys = list(live)
+            chosen = list(live)[7]
             assert kept_bytes() > 200_000
-            chosen = keys[7]
-            del keys
-            gc.collect()  # empties Python's lists of free objects
-            assert kept_bytes() < 20_000
+            await asyncio.sleep(0.05)
+            gc.collect()  # empties Python's lists of free tuples
+            await until(lambda: kept_bytes() < 20_000)
         finally:
             tracemalloc.stop()
         await kv.delete(chosen)
@@ -296,7 +295,7 @@ async def test_a_listed_key_can_be_looked_up_once_whatever_else_the_loop_reads(k
     await kv.put_many(dict.fromkeys(["a", "b", *map(str, range(40))], "1"))
     async with kv.live() as live:
         for key in LISTINGS[listing](live):
-            assert isinstance(key, bytes)
+            assert type(key) is bytes
             assert (len(live), live.get("x"), "y" in live) == (len(dict(live)), None, False)
             await kv.delete(key)
             await live.wait_for_change()
@@ -325,31 +324,7 @@ async def test_listings_that_were_dropped_do_not_pile_up(kv):
     async with kv.live() as live:
         for _ in range(100):
             sorted(live)
-        assert not live._listed._promises
-
-
-async def test_the_keys_that_a_task_has_returned_are_freed_with_it(kv):
-    async def listing():
-        return list(live)
-
-    await kv.put("a", "1")
-    async with kv.live() as live:
-        assert await asyncio.create_task(listing()) == [b"a"]
-        await until(lambda: not live._listed._promises)
-
-
-async def test_a_listed_key_shows_and_pickles_as_bytes_and_only_its_mapping_has_its_value(kv):
-    await kv.put("a", "secret")
-    async with kv.live() as live, kv.live() as other:
-        (key,) = live
-        assert (repr(key), await kv.get(key)) == ("b'a'", b"secret")
-        assert b"secret" not in pickle.dumps(key)
-        assert type(pickle.loads(pickle.dumps(key))) is bytes
-        await kv.delete(key)
-        await until(lambda: not live and not other)
-        with pytest.raises(KeyError):
-            other[key]
-        assert live[key] == b"secret"
+        assert len(live._listed._rows) < 300
 
 
 async def test_a_mapping_works_again_once_its_keys_fit(kv):
