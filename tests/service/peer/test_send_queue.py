@@ -71,3 +71,14 @@ def test_a_group_with_many_small_entries_sends_all_in_its_turn() -> None:
     small = [append(2, index, 100) for index in range(1, 200)]
     queue.add([append(1, 1, 1 << 20), append(1, 2, 1 << 20), *small])
     assert [queue.take_bulk() for _ in range(2)][1] == small
+
+
+def test_no_entry_bypasses_the_queue_while_earlier_ones_wait_or_are_being_written() -> None:
+    queue, large, small = SendQueue(), [append(1, 1, 1 << 20)], [append(1, 2, 10)]
+    assert not queue.lets_pass(large)
+    queue.add(large)
+    assert not queue.lets_pass(small)
+    assert queue.take_bulk() == large
+    assert not queue.lets_pass(small)
+    queue.on_bulk_written()
+    assert queue.lets_pass(small)
