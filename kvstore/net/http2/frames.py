@@ -102,6 +102,9 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return HEADER.pack(length >> 16, length & 0xFFFF, kind, flags, stream) + payload
 
 
+SETTINGS_ACK: Final = frame(FrameType.SETTINGS, ACK, 0)
+
+
 def overload(delay_ms: int) -> bytes:
     """Encodes an OVERLOAD frame."""
     return frame(FrameType.OVERLOAD, 0, 0, _UINT32.pack(delay_ms))
@@ -161,6 +164,8 @@ def read_goaway(payload: bytes) -> tuple[int, int, str]:
 
 def without_padding(flags: int, payload: bytes) -> bytes:
     """Strips padding and priority from a DATA or HEADERS payload. Raises ValueError."""
+    if not flags & (PADDED | PRIORITY):
+        return payload
     start, end = 0, len(payload)
     if flags & PADDED:
         if not payload:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections import Counter
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -10,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client, KVStoreError
-from kvstore.net.http2.blocking import BlockingConnection
+from kvstore.client.transport.channel import BATCH
 from kvstore.proof.chaos.blocking import BLOCKING_WORKLOADS
 from kvstore.proof.chaos.load import ChaosLoad
 from kvstore.proof.chaos.local_target import LocalTarget
@@ -27,12 +28,14 @@ async def test_blocking_clients_are_recorded_and_cut_off(
 ) -> None:
     calls: Counter[str] = Counter()
 
-    def count(owner: type, name: str) -> None:
-        method = getattr(owner, name)
-        monkeypatch.setattr(owner, name, lambda *args: calls.update([name]) or method(*args))
+    def count_call(sender: socket.socket, data: bytes) -> None:
+        """Only blocking connections use `sendall`. Their own methods may be compiled."""
+        calls["call"] += BATCH.path.encode() in data
+        send(sender, data)
 
-    count(BlockingConnection, "call")  # a compiled class would not see the patch
-    count(Client, "__exit__")
+    send, leave = socket.socket.sendall, Client.__exit__
+    monkeypatch.setattr(socket.socket, "sendall", count_call)
+    monkeypatch.setattr(Client, "__exit__", lambda *args: calls.update(["exit"]) or leave(*args))
     target, recorder = LocalTarget(nodes=1, partitions=1), ChaosRecorder(tmp_path)
     workloads = [WORKLOADS[name](b"") for name in sorted(BLOCKING_WORKLOADS)]
     async with AsyncExitStack() as cleanup:
@@ -44,7 +47,7 @@ async def test_blocking_clients_are_recorded_and_cut_off(
         )
         load.start()
         cleanup.push_async_callback(load.stop)
-        await until(lambda: calls["call"] > 20 and calls["__exit__"] > 5, every_s=0.05)
+        await until(lambda: calls["call"] > 20 and calls["exit"] > 5, every_s=0.05)
         await load.stop()
         assert load.failure is None
         await target.cut_off("n1")

@@ -63,7 +63,7 @@ def test_a_frame_that_trickles_in_ends_at_the_deadline(ends: Ends) -> None:
     peer.sendall(bytes(1))
     connection.deadline_s = 0.0
     with pytest.raises(TimeoutError, match="deadline"):
-        connection._read(frames.HEADER_BYTES)
+        connection.read_response()
 
 
 @pytest.mark.parametrize(
