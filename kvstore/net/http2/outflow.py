@@ -3,7 +3,8 @@
 A small message that fits into the windows of its stream and connection is written at once. Any
 other message waits in its stream, and is sent in slices while the windows are open and the socket
 keeps up. The socket's own queue is kept short. So on a thin link, pings and small messages wait for
-a slice or two, and not for the large messages that were sent before them.
+a slice or two, and not for the large messages that were sent before them. If a whole slice leaves
+the socket at once, the next slice of the same message is twice as large.
 
 Each write is a system call that wakes the peer. So a server can `cork` a connection, to send the
 responses of one turn of the event loop together.
@@ -19,12 +20,14 @@ from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType, ProtocolViolation
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream, prefix_of
 from kvstore.net.http2.traffic import TRAFFIC
-from kvstore.tcp_options import limit_socket_queue, resend_without_backoff
+from kvstore.tcp_options import has_sent_all, limit_socket_queue, resend_without_backoff
 
 _HEADER: Final = frames.HEADER
 _DATA: Final = int(FrameType.DATA)
 _CORKED_BYTES_MAX: Final = 64 << 10
 DEFERRED_S_MAX: Final = 0.01
+_DEFERRED_BYTES_MAX: Final = 2 * frames.HEADER_BYTES
+"""Enough for the reply to one ping, or to the two SETTINGS frames of a node."""
 WHOLE_BYTES_MAX: Final = 64 << 10
 """A message up to this size is not sliced, unless the socket is full."""
 _SLICE_BYTES_MIN: Final = 16 << 10
@@ -60,7 +63,7 @@ class FlowControlledWriter:
         """The frames that wait for `uncork`; None if the connection is not corked."""
         self._corked_bytes = 0
         self._deferred = b""
-        """A frame that waits for the next write."""
+        """The frames that wait for the next write."""
         self._deferral: asyncio.TimerHandle | None = None
 
     def attach(self, transport: asyncio.Transport) -> None:
@@ -126,10 +129,10 @@ class FlowControlledWriter:
 
     def defer(self, frame: bytes) -> None:
         """Sends a small frame with the next write, or else within DEFERRED_S_MAX."""
-        if self._deferred:
+        if len(self._deferred) + len(frame) > _DEFERRED_BYTES_MAX:
             self.write(frame)
             return
-        self._deferred = frame
+        self._deferred += frame
         if self._deferral is None:
             self._deferral = self._loop.call_later(DEFERRED_S_MAX, self._end_deferral)
 
@@ -241,8 +244,9 @@ class FlowControlledWriter:
 
     def _flush_stream(self, stream: Stream) -> None:
         """Sends as much of a stream's waiting data as the windows and the socket allow."""
+        slice_bytes = self._slice_bytes
         while stream.unsent:
-            capacity = min(self._window, stream.send_window, self.frame_bytes, self._slice_bytes)
+            capacity = min(self._window, stream.send_window, self.frame_bytes, slice_bytes)
             data = stream.unsent[0]
             if capacity <= 0 < len(data) or self.is_transport_full or self.transport.is_closing():
                 return
@@ -259,8 +263,14 @@ class FlowControlledWriter:
             header = _HEADER.pack(size >> 16, size & 0xFFFF, _DATA, flags, stream.number)
             self.write(header + piece)
             stream.on_slice_sent()
+            if stream.unsent:
+                slice_bytes = 2 * size if self._has_link_taken_all() else 0
+                slice_bytes = max(slice_bytes, self._slice_bytes)
         if self._blocked.pop(stream.number, None) is not None:
             stream.on_sent()
+
+    def _has_link_taken_all(self) -> bool:
+        return self._corked is None and has_sent_all(self.transport)
 
     def _notify_writable(self) -> None:
         if not self._blocked:

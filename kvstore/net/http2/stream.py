@@ -84,11 +84,15 @@ class Stream:
     def feed_data(self, data: bytes, message_bytes_max: int) -> None:
         """Appends the payload `data` of a DATA frame, and passes each complete gRPC message to
         `on_message`. Raises CallFailed if a message cannot be accepted, which ends the call."""
-        if self.partial:
-            self.partial += data
-            if len(self.partial) < self.wanted_bytes:
-                return
-            data = bytes(self.partial)
+        if not self.partial:
+            self._split_messages(data, message_bytes_max)
+            return
+        self.partial += data
+        if len(self.partial) >= self.wanted_bytes:
+            self._split_messages(memoryview(self.partial), message_bytes_max)
+
+    def _split_messages(self, data: bytes | memoryview, message_bytes_max: int) -> None:
+        """Passes on the complete messages in `data`, and leaves the rest in `partial`."""
         start, end = 0, len(data)
         self.wanted_bytes = PREFIX_BYTES
         while end - start >= PREFIX_BYTES:
@@ -100,7 +104,7 @@ class Stream:
             if stop > end:
                 self.wanted_bytes = stop - start
                 break
-            message = data[start + PREFIX_BYTES : stop]
+            message = bytes(data[start + PREFIX_BYTES : stop])
             if compressed > 1:
                 raise CallFailed(
                     Code.INTERNAL, f"the compression flag of a message is {compressed}"

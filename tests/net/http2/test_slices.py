@@ -6,12 +6,14 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
+from itertools import product
 
 import pytest
 
-from kvstore.net.http2 import connection, frames
+from kvstore.net.http2 import connection, frames, outflow
 from kvstore.net.http2.frames import FrameType, Setting
 from kvstore.net.http2.outflow import FlowControlledWriter
+from kvstore.tcp_options import has_sent_all
 from tests.net.http2.support import (
     FakeTransport,
     Service,
@@ -93,6 +95,38 @@ async def test_slices_shrink_on_a_slow_link_and_grow_on_a_fast_one(took_s, size)
         thin.drain(took_s)
     assert len(thin.drain(took_s)[0][1]) == size
     client.cancel_all()
+
+
+@pytest.mark.parametrize("has_left", list(product([False, True], repeat=4)))
+async def test_only_a_slice_that_has_left_the_socket_doubles_the_next(
+    monkeypatch, has_left
+) -> None:
+    client, pipe = client_link()
+    client.data_received(WIDE_OPEN)
+    for _ in range(2):  # each message begins with a small slice
+        answers = iter(has_left)
+        monkeypatch.setattr(outflow, "has_sent_all", lambda _, left=answers: next(left, False))
+        client.unary(path("Echo"), bytes(1 << 20), None, bytes)
+        sizes = [len(each[3]) for each in of_kind(pipe.take_frames(), FrameType.DATA)]
+        expected = [32 << 10]
+        for is_gone in has_left:
+            expected.append(min(2 * expected[-1], frames.FRAME_BYTES_MAX) if is_gone else 32 << 10)
+        assert sizes[:5] == expected
+    client.cancel_all()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the unsent bytes")
+async def test_bytes_that_wait_in_a_socket_do_not_count_as_sent() -> None:
+    loop = asyncio.get_running_loop()
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        transport, _ = await loop.create_connection(asyncio.Protocol, *listening.getsockname())
+        transport.write(b"small")
+        await until(lambda: has_sent_all(transport))
+        while has_sent_all(transport):  # until the window of the peer is full
+            transport.write(bytes(1000))
+        assert not transport.get_write_buffer_size()
+        transport.abort()
+        await asyncio.sleep(0)
 
 
 async def test_a_stream_of_small_responses_goes_on_beside_a_large_response() -> None:
