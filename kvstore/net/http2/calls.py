@@ -476,6 +476,9 @@ class ClientConnection(Connection):
         values = dict(frames.read_settings(payload))
         self.peer_identity = values.get(frames.Setting.IDENTITY, self.peer_identity)
 
+    def _acknowledge_settings(self) -> None:
+        self.outflow.defer(frames.SETTINGS_ACK)  # the first request usually follows at once
+
     def on_settings(self) -> None:
         """Marks the connection as established (`opened`), since the server's SETTINGS have
         arrived."""

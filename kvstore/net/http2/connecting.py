@@ -375,10 +375,11 @@ async def timeout_unless_busy(timeout_s: float) -> AsyncIterator[None]:
 
 
 async def wait_unless_busy(future: asyncio.Future[Any], timeout_s: float) -> None:
-    """Waits until `future` is done, or `timeout_unless_busy` expires. Never cancels `future`."""
-    with contextlib.suppress(TimeoutError):
-        async with timeout_unless_busy(timeout_s):
-            await asyncio.wait((future,))
+    """Waits until `future` is done, at most as long as `timeout_unless_busy`. Never cancels it."""
+    for _ in range(_TIMEOUT_STEPS):
+        if future.done():
+            return
+        await asyncio.wait((future,), timeout=timeout_s / _TIMEOUT_STEPS)
 
 
 async def any_succeeds(attempts: Iterable[Attempt], stagger_s: float = 0.0) -> bool:
@@ -391,6 +392,8 @@ async def any_succeeds(attempts: Iterable[Attempt], stagger_s: float = 0.0) -> b
     running: dict[asyncio.Task[bool], None] = {}
     loop = asyncio.get_running_loop()
     waiting = list(attempts)
+    if len(waiting) == 1:
+        return await waiting[0]()
     try:
         while waiting or running:
             if waiting:

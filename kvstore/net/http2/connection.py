@@ -52,7 +52,6 @@ _HTTP1_RESPONSE: Final = (
 )
 
 _INITIAL_WINDOW_UPDATE: Final = frames.window_update(0, frames.WINDOW_MAX - frames.WINDOW_DEFAULT)
-_SETTINGS_ACK: Final = frames.frame(FrameType.SETTINGS, frames.ACK, 0)
 
 
 class Connection(asyncio.Protocol):
@@ -120,13 +119,18 @@ class Connection(asyncio.Protocol):
 
     def _send_settings(self) -> None:
         """Sends the settings, unless that has happened. They must precede all other frames."""
+        if not self._has_sent_settings:
+            self.outflow.write(self._take_settings())
+
+    def _take_settings(self) -> bytes:
+        """Returns the first frames of this end for the caller to send, or nothing if sent."""
         if self._has_sent_settings:
-            return
+            return b""
         self._has_sent_settings = True
         values = [*frames.OWN_SETTINGS, (Setting.DIRECT, 1)]
         if self._streams_max is not None:
             values.append((Setting.MAX_CONCURRENT_STREAMS, self._streams_max))
-        self.outflow.write(self._preface() + frames.settings(values) + _INITIAL_WINDOW_UPDATE)
+        return self._preface() + frames.settings(values) + _INITIAL_WINDOW_UPDATE
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fails all calls, because the connection is gone."""
@@ -162,7 +166,8 @@ class Connection(asyncio.Protocol):
                     if end < _PREFACE_BYTES:
                         break
                     start, self.expected_frame_type = _PREFACE_BYTES, FrameType.SETTINGS
-                    if not self.waits_for_peer:
+                    # If the peer's settings follow, one write answers both.
+                    if start == end and not self.waits_for_peer:
                         self._send_settings()
                     continue
                 self._refuse_long_frame(data, length)
@@ -324,10 +329,12 @@ class Connection(asyncio.Protocol):
                 self.peer_streams_max = value
             elif name == Setting.DIRECT:
                 self.is_peer_direct = True
-        self._send_settings()
-        self.outflow.write(_SETTINGS_ACK)
+        self._acknowledge_settings()
         self.on_settings()
         self.outflow.flush_blocked()
+
+    def _acknowledge_settings(self) -> None:
+        self.outflow.write(self._take_settings() + frames.SETTINGS_ACK)
 
     def _on_push(self, _flags: int, _number: int, _payload: bytes) -> None:
         raise ValueError("PUSH_PROMISE received, but push is disabled")

@@ -251,6 +251,7 @@ def client_link() -> tuple[ClientConnection, FakeTransport]:
     client, pipe = ClientConnection("host:1"), FakeTransport()
     client.connection_made(pipe)
     client.data_received(SETTINGS)
+    client.outflow.write(b"")  # the deferred acknowledgement
     pipe.take_frames()
     return client, pipe
 

@@ -16,6 +16,7 @@ from tests.net.http2.support import (
     FakeTransport,
     Service,
     call_frames,
+    client_link,
     data_frame,
     goaway_code,
     headers_frame,
@@ -52,6 +53,28 @@ async def test_a_server_advertises_max_concurrent_streams() -> None:
     assert (
         dict(frames.read_settings(pipe.take_frames()[0][3]))[Setting.MAX_CONCURRENT_STREAMS] == 4096
     )
+
+
+async def test_each_end_needs_one_write_before_the_first_call() -> None:
+    client, to_server = ClientConnection("host:1"), FakeTransport()
+    server, to_client = serving.ServerConnection({}, {}, identity="c/n1"), FakeTransport()
+    server.connection_made(to_client)
+    client.connection_made(to_server)
+    server.data_received(bytes(to_server.written))
+    client.data_received(bytes(to_client.written))
+    assert (to_server.writes, to_client.writes, client.is_open) == (1, 1, True)
+    acknowledgement = (FrameType.SETTINGS, frames.ACK, 0, b"")
+    assert to_client.take_frames()[-1] == acknowledgement
+    to_server.take_frames()
+    client.unary(path("Echo"), b"", None, bytes).cancel()
+    assert to_server.writes == 2
+    assert to_server.take_frames()[:2] == [acknowledgement] * 2
+
+
+async def test_a_client_without_calls_acknowledges_the_settings_too() -> None:
+    client, pipe = client_link()
+    client.data_received(SETTINGS)
+    await until(lambda: pipe.written == frames.SETTINGS_ACK)
 
 
 async def test_an_http1_request_gets_an_http1_response_that_names_the_gateway() -> None:
