@@ -81,18 +81,14 @@ class Stream:
         """Decompresses a message. By default, compressed messages raise CallFailed."""
         raise CallFailed(Code.INTERNAL, "a message is compressed, which was not negotiated")
 
-    def feed_data(self, data: bytes, message_bytes_max: int) -> None:
+    def feed_data(self, data: bytes | memoryview, message_bytes_max: int) -> None:
         """Appends the payload `data` of a DATA frame, and passes each complete gRPC message to
         `on_message`. Raises CallFailed if a message cannot be accepted, which ends the call."""
-        if not self.partial:
-            self._split_messages(data, message_bytes_max)
-            return
-        self.partial += data
-        if len(self.partial) >= self.wanted_bytes:
-            self._split_messages(memoryview(self.partial), message_bytes_max)
-
-    def _split_messages(self, data: bytes | memoryview, message_bytes_max: int) -> None:
-        """Passes on the complete messages in `data`, and leaves the rest in `partial`."""
+        if self.partial:
+            self.partial += data
+            if len(self.partial) < self.wanted_bytes:
+                return
+            data = memoryview(self.partial)
         start, end = 0, len(data)
         self.wanted_bytes = PREFIX_BYTES
         while end - start >= PREFIX_BYTES:
