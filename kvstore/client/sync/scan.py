@@ -31,7 +31,7 @@ class SyncScan[E: "bytes | tuple[bytes, Any]"]:
         self._source = source
         self._iterate = iterate
         self._entries, self._end_wait = iterate(source)
-        self._last: bytes | None = None
+        self._last_entry: E | None = None
         self._peeked: list[E] = []
         """The first entry, if `bool` has fetched it and the program has not taken it yet."""
         self._is_stepping = False
@@ -49,13 +49,19 @@ class SyncScan[E: "bytes | tuple[bytes, Any]"]:
         except StopIteration:
             self._is_stepping = False
             raise
-        self._last = entry if isinstance(entry, bytes) else entry[0]
+        self._last_entry = entry
         self._is_stepping = False
         return entry
 
+    @property
+    def _last(self) -> bytes | None:
+        """The key of the last entry returned."""
+        entry: bytes | tuple[bytes, Any] | None = self._last_entry
+        return entry[0] if isinstance(entry, tuple) else entry
+
     def __bool__(self) -> bool:
         if self._last is None and not self._peeked:
-            self._peeked, self._last = list(islice(self, 1)), None
+            self._peeked, self._last_entry = list(islice(self, 1)), None
         return self._last is not None or bool(self._peeked)
 
     def __contains__(self, item: object) -> bool:
