@@ -59,7 +59,7 @@ def test_an_async_operation_makes_the_expected_number_of_function_calls(
     assert asyncio.run(load()) == pytest.approx(functions, rel=TOLERANCE)
 
 
-@pytest.mark.parametrize(("operation", "functions"), [("get", 63), ("put", 63)])
+@pytest.mark.parametrize(("operation", "functions"), [("get", 59), ("put", 62)])
 def test_a_sync_operation_makes_the_expected_number_of_function_calls(
     background: BackgroundCluster, operation: str, functions: int
 ) -> None:
