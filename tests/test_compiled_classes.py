@@ -1,7 +1,9 @@
-"""The sources avoid two constructs that mypyc miscompiles without a warning.
+"""The sources avoid three constructs that mypyc miscompiles without a warning.
 
 - A class that stays interpreted inherits from a compiled one.
 - A compiled coroutine awaits in `finally`: it may end by raising another coroutine's exception.
+- A function catches a compiled exception, and later another one under the same name. The name keeps
+  its first type, so the later clause raises TypeError.
 """
 
 from __future__ import annotations
@@ -74,4 +76,28 @@ def test_no_compiled_coroutine_awaits_in_finally() -> None:
         if isinstance(node, ast.Try)
         if any(isinstance(inner, ast.Await) for last in node.finalbody for inner in ast.walk(last))
     ]
+    assert wrong == []
+
+
+def test_no_name_of_a_compiled_exception_is_reused_for_another() -> None:
+    trees = {path: ast.parse(path.read_text()) for path in sorted(compiled_modules())}
+    classes = {
+        node.name for tree in trees.values() for node in tree.body if isinstance(node, ast.ClassDef)
+    }
+    functions = [
+        (path, node)
+        for path, tree in trees.items()
+        for node in ast.walk(tree)
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+    ]
+    wrong = []
+    for path, function in functions:
+        clauses = [each for each in ast.walk(function) if isinstance(each, ast.ExceptHandler)]
+        first: dict[str, list[str]] = {}
+        for clause in sorted(clauses, key=lambda each: each.lineno):
+            if clause.name and clause.type:
+                caught = re.findall(r"\w+", ast.unparse(clause.type))
+                earlier = first.setdefault(clause.name, caught)
+                if earlier != caught and classes.issuperset(earlier):
+                    wrong.append(f"{path.relative_to(ROOT)}:{clause.lineno}")
     assert wrong == []

@@ -208,8 +208,8 @@ class Connection(asyncio.Protocol):
                 on_frame = self._on_frame.get(kind)
                 if on_frame is not None:
                     on_frame(flags, number, payload)
-        except ProtocolViolation as problem:
-            self.fail(problem.code, str(problem))
+        except ProtocolViolation as violation:
+            self.fail(violation.code, str(violation))
         except ValueError as problem:
             self.fail(ErrorCode.PROTOCOL_ERROR, str(problem))
         return not self.is_closed
