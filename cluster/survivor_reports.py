@@ -89,6 +89,8 @@ class VolumeHistory:
     """The encoded users and roles."""
     frozen_since: int = 0
     """The first attempt of the recovery that has frozen the node, or 0."""
+    forgotten_commits: tuple[TransactionPart, ...] = ()
+    """The `RecoveryPlan.forgotten_commits` of the attempts since then."""
 
 
 @dataclass(frozen=True, slots=True)

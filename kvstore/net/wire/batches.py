@@ -18,6 +18,9 @@ from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_peer_ba
 from kvstore.net.wire.rows import pack_rows
 from kvstore.system.environment import GroupMessage
 
+ROWS_MAX: Final = 32
+"""A batch with more messages uses protobuf, whose fixed cost they share. A row is five times as
+large, so the heartbeats of a thousand partitions would fill a thin link."""
 _ROWS_TAG: Final = bytes([pb.Round.ROWS_FIELD_NUMBER << 3 | 2])
 _LENGTH: Final = Struct("BBBB")
 LENGTH_BYTES: Final = _LENGTH.size
@@ -38,7 +41,7 @@ class BatchEncoder:
         if handshake is not self._handshake:
             header = encode_peer_batch(self._sender, self._to, handshake, ())
             self._handshake, self._header = handshake, header.SerializeToString()
-        if not handshake.sends_rows:
+        if not handshake.sends_rows or len(messages) > ROWS_MAX:
             return self._header + encode_messages(messages).SerializeToString()
         rows: list[bytes] = []
         others = pack_rows(messages, rows)

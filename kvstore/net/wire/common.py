@@ -1,7 +1,7 @@
 """Encodes the most frequent Raft messages as rows of numbers.
 
-The format is `CommonMessages` in proto/cluster/v1/peer.proto, which nodes use until they know that
-the cluster has feature level 10 (rows.py). A node that leads many groups
+The format is `CommonMessages` in proto/cluster/v1/peer.proto, which nodes use for large batches,
+and for all below feature level 10 (batches.py). A node that leads many groups
 sends dozens of appends and heartbeats in one message batch. As rows, all of them
 together cost one list conversion. As protobuf messages, each would cost an object and several
 field accesses.

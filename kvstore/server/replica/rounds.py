@@ -257,7 +257,7 @@ class Rounds(HostPart):
         if replica.group in self._watched:
             self.parts.feeds.on_applied(replica)
         # Committed entries may have stayed in the log while the group had a backlog.
-        if replica.core.has_committed:
+        if replica.core.has_ready:
             self._scheduler.mark_dirty(replica)
         if replica.waiting_writes and not self.pipeline.is_busy:
             self._scheduler.schedule()  # a new leader holds writes until it has caught up

@@ -142,6 +142,13 @@ def test_a_commit_from_before_the_fork_counts_although_the_kept_primary_has_forg
     assert bool(planned.broken) != is_applied
 
 
+def test_a_forgotten_commit_is_named_if_another_of_its_parts_is_lost():
+    kept, lost = (TransactionPart(b"sale", at, 45, commit_index=50) for at in (1, 2))
+    rolled_back = with_copy(older(commits=(kept, lost)), 1, commits=(), intents=(kept,))
+    planned = plan(*(replace(each, level=LEVEL) for each in (rolled_back, newer([0], held=[0]))))
+    assert [(each.partition, each.is_certain) for each in planned.broken] == [(2, True)]
+
+
 def test_keeping_the_older_branch_keeps_the_writes_of_volumes_of_two_older_ages():
     oldest, middle, newest = older([0]), older([1]), newer([0, 1])
     seen = newest.history.watermarks[OLDER]

@@ -246,6 +246,11 @@ def test_damaged_rows_are_refused_as_malformed_or_read_as_other_messages(message
         }
 
 
+def test_the_heartbeats_of_many_partitions_take_no_more_bytes_than_without_rows():
+    beats, encoder = [(GroupId(group), BEAT) for group in range(341)], BatchEncoder(ME, PEER)
+    assert len(encoder.encode(WITH_ROWS, beats)) <= len(encoder.encode(HANDSHAKE, beats))
+
+
 def test_rows_keep_their_encoding():
     parts = []
     pack_rows(

@@ -14,7 +14,9 @@ from random import Random
 
 import pytest
 
-from kvstore import KVStoreError
+from kvstore import KVStoreError, OutcomeUnknown
+from kvstore.client.admin.recovery.steps import THAW, ClusterRecovery
+from kvstore.client.admin.recovery.survivors import RecoveryCalls
 from kvstore.codec.routing import partition_for
 from tests.simulation.careless.site import a_site
 from tests.simulation.gateways.site import Gateway
@@ -187,6 +189,37 @@ def prepare_volumes(site, older, ages, writers, random):
 @pytest.mark.parametrize(("case", "ages", "writers"), SCENES)
 def test_a_rollback_is_recovered_in_any_start_order(case, ages, writers):
     """`case` has the numbers of the nodes with older volumes, and then the start order."""
+    check_scene(case, ages, writers, recover_from_rollback)
+
+
+@pytest.mark.parametrize("thawed", "123456")
+def test_a_repeated_recovery_completes_a_commit_that_only_a_dropped_copy_recorded(
+    thawed, monkeypatch
+):
+    call, thaw, plans = RecoveryCalls.call, ClusterRecovery.thaw, []
+
+    async def reach_only_one(calls, address, method, request, timeout_s=None):
+        is_lost = method is THAW and address[1] != thawed
+        return None if is_lost else await call(calls, address, method, request, timeout_s)
+
+    async def note_plan(recovery, frozen, plan, *more, **options):
+        plans.append(plan)
+        await thaw(recovery, frozen, plan, *more, **options)
+
+    def recover_twice(site, keep):
+        with monkeypatch.context() as patch, pytest.raises(OutcomeUnknown):  # noqa: PT012
+            patch.setattr("kvstore.client.admin.recovery.steps.STEP_S_MAX", 5.0)
+            patch.setattr(RecoveryCalls, "call", reach_only_one)
+            patch.setattr(ClusterRecovery, "thaw", note_plan)
+            recover_from_rollback(site, keep=keep)
+        recover_from_rollback(site, keep=keep)
+        return plans[0]
+
+    check_scene("5142-514263", "two ages", "after", recover_twice)
+    assert plans[0].forgotten_commits, "choose a scene in which the primary has forgotten a commit"
+
+
+def check_scene(case, ages, writers, recover):
     older, order = case.split("-")
     with a_site(nodes=len(order), partitions=PARTITIONS, replicas=3) as site:
         machines = {each.name[1]: each for each in site.machines}
@@ -204,7 +237,7 @@ def test_a_rollback_is_recovered_in_any_start_order(case, ages, writers):
         was_asked = is_asked(site)
         on_older_branch = {key for key in later if has_majority(older_ones, partition_of(key))}
         keep = "older" if writers == "both, keep older" else "newer"
-        plan = recover_from_rollback(site, keep=keep if was_asked else None)
+        plan = recover(site, keep=keep if was_asked else None)
 
         stored, saved = stored_values(site), keys_set_aside(site, plan).keys()
         assert not (was_asked and writers in ("before", "after"))

@@ -38,6 +38,9 @@ class RecoveryMark:
     """Whether the recovery was started with `--rolled-back`."""
     first_attempt: int = 0
     """The attempt that has frozen the node, if a later one has taken over."""
+    commits: frozenset[tuple[bytes, int, int]] = frozenset()
+    """The parts of committed transactions that an attempt has found only in dropped copies: the
+    name, the partition and the index of each."""
 
 
 def is_frozen(files: FileSystem, path: str) -> bool:
@@ -57,7 +60,9 @@ def read_recovery_mark(files: FileSystem, path: str) -> RecoveryMark:
         fields = decode_with_checksum(read_file(files, file_path, _BYTES_MAX))
         plan = base64.b64decode(fields["plan"])
         is_rolled_back = fields.get("rolled_back", False)
-        return RecoveryMark(fields["attempt"], plan, is_rolled_back, fields.get("first_attempt", 0))
+        first_attempt, parts = fields.get("first_attempt", 0), fields.get("commits", ())
+        commits = frozenset((bytes.fromhex(name), at, index) for name, at, index in parts)
+        return RecoveryMark(fields["attempt"], plan, is_rolled_back, first_attempt, commits)
     except (KeyError, DamagedFile) as problem:
         raise CorruptionError(f"{file_path} is damaged: {problem}") from problem
 
@@ -70,6 +75,8 @@ def write_recovery_mark(files: FileSystem, path: str, mark: RecoveryMark) -> Non
         fields["rolled_back"] = True
     if mark.first_attempt:
         fields["first_attempt"] = mark.first_attempt
+    if mark.commits:
+        fields["commits"] = [(name.hex(), at, index) for name, at, index in sorted(mark.commits)]
     write_file(files, path, RECOVERY_NAME, encode_with_checksum(fields))
 
 

@@ -127,7 +127,8 @@ class _FrozenNode:
         written = WrittenRuns(saved, storage.replica_factory.replayed)
         replicas = _apply_logs(storage, local_member, meta, written)
         # After the flush, a restart would not apply these writes again.
-        saved = replace(saved, logs=written.by_group, starts=written.starts.by_group)
+        starts = written.starts.by_group
+        saved = replace(saved, logs=written.by_group, starts=starts, writes=written.writes)
         write_watermarks(files, log_folder, saved)
         storage.engine.flush()
         planned = asyncio.Event()

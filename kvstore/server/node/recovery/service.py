@@ -129,6 +129,10 @@ class RecoveryService:
             address=self.address,
             attempt=self.mark.attempt if self.mark else 0,
             first_attempt=self._first_attempt,
+            commits=[
+                pb.TransactionPart(name=name, partition_id=partition, index=index)
+                for name, partition, index in sorted(self._noted_commits)
+            ],
             rolled_back=self.mark is not None and self.mark.is_rolled_back,
             # The plan is built from this map, and the leaders may be gathered on a lost node.
             map=encode_map(replace(cluster_map, gathered_on="")) if cluster_map else b"",
@@ -174,8 +178,9 @@ class RecoveryService:
             raise Unavailable("this node is still carrying out an earlier plan")
         # Earlier releases would overlook the mark, so they must refuse the directory.
         directory.record_cluster(BASE_LEVEL, directory.peers)
+        commits = self._noted_commits | {(e.name, e.partition_id, e.index) for e in request.commits}
         self._write_mark(
-            RecoveryMark(request.attempt, b"", request.rolled_back, self._first_attempt)
+            RecoveryMark(request.attempt, b"", request.rolled_back, self._first_attempt, commits)
         )
         return pb.FreezeResponse()
 
@@ -213,6 +218,10 @@ class RecoveryService:
     @property
     def _first_attempt(self) -> int:
         return 0 if self.mark is None else self.mark.first_attempt or self.mark.attempt
+
+    @property
+    def _noted_commits(self) -> frozenset[tuple[bytes, int, int]]:
+        return frozenset() if self.mark is None else self.mark.commits
 
     def _write_mark(self, mark: RecoveryMark) -> None:
         try:
