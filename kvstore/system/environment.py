@@ -97,7 +97,7 @@ class FileSystem(Protocol):
     def open(self, path: str, *, create: bool = False) -> File:
         """Opens a file for reading and writing. `create` creates it, and fails if it exists."""
 
-    def list(self, folder: str) -> list[str]:
+    def names_in(self, folder: str) -> list[str]:
         """Returns the sorted names in `folder`."""
 
     def exists(self, path: str) -> bool:

@@ -162,7 +162,7 @@ class SystemFileSystem:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT | os.O_EXCL if create else 0)
         return SystemFile(os.open(path, flags, _FILE_MODE))
 
-    def list(self, folder: str) -> list[str]:
+    def names_in(self, folder: str) -> list[str]:
         """Returns the sorted names in `folder`."""
         return sorted(os.listdir(folder))
 

@@ -77,7 +77,7 @@ def path_of(segment: int) -> str:
 
 def log_files(files: MemoryFileSystem) -> list[str]:
     """Returns the file names of segments and spares, without the sync mark."""
-    return [name for name in files.list(FOLDER) if name != MARK_NAME]
+    return [name for name in files.names_in(FOLDER) if name != MARK_NAME]
 
 
 def delete_sync_mark(files: MemoryFileSystem) -> None:

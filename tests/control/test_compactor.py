@@ -85,7 +85,7 @@ def files_with(world: World, secret: bytes) -> list[str]:
     return [
         name
         for member in world.members.values()
-        for name in member.files.list("log")
+        for name in member.files.names_in("log")
         if secret in member.files.contents(f"log/{name}")
     ]
 

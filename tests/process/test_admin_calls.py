@@ -30,5 +30,5 @@ async def test_access_changes_are_logged_and_admin_calls_are_denied_to_other_use
                 with pytest.raises(PermissionDenied):
                     await call()
         async with cluster.client(certificate="n1") as node:
-            _users, roles = await UserManager(node).list(omit_prefixes=True)
+            _users, roles = await UserManager(node).fetch(omit_prefixes=True)
             assert roles == [Role("app")]

@@ -138,10 +138,10 @@ def test_names_are_listed_sorted_folders_included(place: Place) -> None:
     make_file(place, "b")
     make_file(place, "a")
     files.make_folder(f"{folder}/c/d")
-    assert files.list(folder) == ["a", "b", "c"]
-    assert files.list(f"{folder}/c") == ["d"]
+    assert files.names_in(folder) == ["a", "b", "c"]
+    assert files.names_in(f"{folder}/c") == ["d"]
     with pytest.raises(FileNotFoundError):
-        files.list(f"{folder}/none")
+        files.names_in(f"{folder}/none")
 
 
 def test_exists_works_for_files_and_folders(place: Place) -> None:
@@ -168,7 +168,7 @@ def test_renaming_replaces_the_target(place: Place) -> None:
     make_file(place, "old").pwritev((b"old",), 0)
     files.rename(f"{folder}/new", f"{folder}/old")
     files.sync_folder(folder)
-    assert files.list(folder) == ["old"]
+    assert files.names_in(folder) == ["old"]
     assert files.open(f"{folder}/old").pread(10, 0) == b"new"
     with pytest.raises(FileNotFoundError):
         files.rename(f"{folder}/new", f"{folder}/old")
@@ -179,7 +179,7 @@ def test_removing_unlinks_the_name_and_keeps_open_handles_valid(place: Place) ->
     file = make_file(place)
     file.pwritev((b"abc",), 0)
     files.remove(f"{folder}/file")
-    assert files.list(folder) == []
+    assert files.names_in(folder) == []
     assert file.pread(3, 0) == b"abc"
     with pytest.raises(FileNotFoundError):
         files.remove(f"{folder}/file")
@@ -390,7 +390,7 @@ def test_a_crash_loses_directory_entries_that_were_not_synced() -> None:
     new.sync()
     files.rename("/new", "/file")
     files.crash()
-    assert files.list("/") == ["file"]
+    assert files.names_in("/") == ["file"]
     assert files.contents("/file") == b"old"
 
 

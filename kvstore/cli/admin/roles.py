@@ -76,7 +76,7 @@ def _remove(options: Options, args: Namespace) -> None:
     async def remove(users: UserManager) -> str:
         if await users.remove_role(role):
             return ""
-        _users, found = await users.list(omit_prefixes=True)
+        _users, found = await users.fetch(omit_prefixes=True)
         return no_such("role", role, found)
 
     apply_removal(options, remove, f"role {role} is removed", role=role)
@@ -95,7 +95,7 @@ def add_list(parser: Parser) -> None:
 
 
 def _list(options: Options, _args: Namespace) -> None:
-    _users, found = options.run(lambda client: users_of(client).list())
+    _users, found = options.run(lambda client: users_of(client).fetch())
     if options.output is Output.JSON:
         roles = [
             {

@@ -113,7 +113,7 @@ class StoppedNode:
         self.notes: list[str] = []
         """Parts that could not be read, and why."""
         try:
-            names = self._files.list(path)
+            names = self._files.names_in(path)
         except FileNotFoundError, NotADirectoryError:
             names = []
         if IDENTITY_NAME not in names and LOG_FOLDER not in names:

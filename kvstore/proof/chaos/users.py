@@ -128,7 +128,7 @@ class ChaosUsers:
         """Rotates a token in the documented way. Safe to repeat after any interruption."""
         file = self._folder / name
         current = hash_token(file.read_text(encoding="ascii").strip())
-        found, _roles = await users.list()
+        found, _roles = await users.fetch()
         ids = next(user.token_ids for user in found if user.name == name)
         old = "" if current is None else current.id
         for token_id in ids:

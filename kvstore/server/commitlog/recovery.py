@@ -142,7 +142,7 @@ def read_header(files: FileSystem, folder: str, segment: int) -> SegmentHeader:
 
 def _read_headers(files: FileSystem, folder: str) -> dict[int, SegmentHeader]:
     """Returns the headers of the segments that make up the log, in order."""
-    present = {segment_of_name(name) for name in files.list(folder)} - {None}
+    present = {segment_of_name(name) for name in files.names_in(folder)} - {None}
     newest = max((segment for segment in present if segment is not None), default=None)
     if newest is None:
         return {}

@@ -214,7 +214,7 @@ class SegmentStore:
     def clean_up_files(self) -> None:
         """Reuses or removes the spare files and dropped segments that an earlier run left
         behind. Raises OSError."""
-        names = self._files.list(self._folder)
+        names = self._files.names_in(self._folder)
         for name in filter(is_spare_name, names):
             path = self.path(name)
             size = size_of(self._files, path)

@@ -92,7 +92,7 @@ class LogSurveyor:
         Raises ConfigurationError for a newer format, and OSError if the disk fails.
         """
         survey = self._survey
-        names = self._files.list(self._folder) if self._files.exists(self._folder) else []
+        names = self._files.names_in(self._folder) if self._files.exists(self._folder) else []
         ours = [name for name in names if is_spare_name(name) or segment_of_name(name) is not None]
         sizes = {name: size_of(self._files, posixpath.join(self._folder, name)) for name in ours}
         synced = read_mark(self._files, self._folder)

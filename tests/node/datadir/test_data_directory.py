@@ -48,7 +48,7 @@ def snapshot(files: MemoryFileSystem) -> dict[str, bytes]:
         return {}
     return {
         name: files.contents(f"{PATH}/{name}")
-        for name in files.list(PATH)
+        for name in files.names_in(PATH)
         if name not in ("log", "engine")
     }
 
@@ -68,7 +68,7 @@ def test_a_new_directory_is_created_with_only_a_node_id() -> None:
     directory = opened(files)
     assert (directory.node_id, directory.cluster_id, directory.replica_id) == (N1, None, None)
     assert (directory.log_folder, directory.engine_folder) == (f"{PATH}/log", f"{PATH}/engine")
-    assert files.list(PATH) == ["IDENTITY", "LOCK"]
+    assert files.names_in(PATH) == ["IDENTITY", "LOCK"]
     assert files.contents(f"{PATH}/LOCK") == b"%d\n" % os.getpid()
 
 
@@ -228,7 +228,7 @@ def test_only_the_last_incarnation_is_kept_aside() -> None:
     files.put(f"{PATH}/log/other", b"second")
     directory.mark_damaged("the second")
     directory.begin_incarnation("c1", ReplicaId(10), MEMBERS)
-    assert files.list(f"{PATH}/set-aside/log") == ["other"]
+    assert files.names_in(f"{PATH}/set-aside/log") == ["other"]
 
 
 def test_beginning_an_incarnation_survives_power_loss_at_every_operation() -> None:

@@ -104,7 +104,7 @@ async def test_users_read_and_write_their_own_keys_and_no_others(cluster: AuthCl
         await denied(anext(alice.scan(prefix="web/", consistent=True)))
         await denied(anext(alice.backup(0)))
         await denied(alice.reshape("pause"))
-        await denied(UserManager(alice).list())
+        await denied(UserManager(alice).fetch())
         await denied(UserManager(alice).grant("alice", "all"))
     async with cluster.client(None) as nobody:
         with pytest.raises(Unauthenticated, match="present a token"):
@@ -304,7 +304,7 @@ async def test_adding_a_user_is_idempotent_and_invalid_changes_are_refused(
         await users.add("bob")
         await users.add("bob")
         await users.grant("bob", "app")
-        found, roles = await users.list()
+        found, roles = await users.fetch()
         assert [(each.name, each.roles) for each in found if each.name == "bob"] == [
             ("bob", ("app",))
         ]
@@ -333,7 +333,7 @@ async def test_only_nodes_of_the_cluster_may_forward_calls_for_users(cluster: Au
     for certificate in ("n9", "ada", None):
         async with cluster.client(certificate=certificate) as stranger:
             with pytest.raises((PermissionDenied, Unauthenticated)):
-                await UserManager(stranger).list()
+                await UserManager(stranger).fetch()
         tls = TlsCredentials(cluster.tls(certificate))
         link = await connect(cluster.addresses["n1"], 20, tls=tls)
         try:
@@ -448,6 +448,6 @@ async def test_a_delayed_duplicate_of_a_grant_does_not_undo_a_later_revoke(
             await users.grant("late", "app")
         await users.revoke("late", "app")
         assert (await ask(*sent[-1])).is_outdated
-        shown, _roles = await users.list()
+        shown, _roles = await users.fetch()
         assert [user.roles for user in shown if user.name == "late"] == [()]
         await users.remove("late")

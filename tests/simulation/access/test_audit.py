@@ -118,7 +118,7 @@ FORBIDDEN = {
     "Batch": lambda kv: kv.get("web/1"),
     "Events": start_watch,
     "Snapshot": take_snapshot,
-    "GetAccess": lambda kv: UserManager(kv).list(),
+    "GetAccess": lambda kv: UserManager(kv).fetch(),
     "ReadOnly": lambda kv: set_read_only(kv, b"web/", owner=b"me", reason="a test"),
     "HotKeys": lambda kv: kv.hot_keys(),
 }

@@ -108,7 +108,7 @@ def bit_rot(context: FaultContext) -> Undo | None:
     folder = f"{node.settings.data_dir}/log"
     if not node.files.exists(folder):
         return None
-    segments = [name for name in node.files.list(folder) if name.endswith(".segment")]
+    segments = [name for name in node.files.names_in(folder) if name.endswith(".segment")]
     if len(segments) < 2:
         return None
     path = f"{folder}/{context.random.choice(segments[:-1])}"

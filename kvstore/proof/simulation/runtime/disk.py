@@ -137,7 +137,7 @@ class MemoryFileSystem:
             raise _error(errno.ENOENT, path)
         return MemoryFile(self, node, path)
 
-    def list(self, folder: str) -> list[str]:
+    def names_in(self, folder: str) -> list[str]:
         """Returns the sorted names of the files and folders in `folder`."""
         names = list(self._folder(folder).names)
         prefix = folder.rstrip("/") + "/"

@@ -88,7 +88,7 @@ def read_and_check_identity(
     """
     if not files.exists(path):
         return None
-    names = files.list(path)
+    names = files.names_in(path)
     has_node_data = not _DATA_NAMES.isdisjoint(names) and _KNOWN_NAMES.issuperset(names)
     if IDENTITY_NAME not in names:
         if has_node_data:
