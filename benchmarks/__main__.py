@@ -1,7 +1,5 @@
 """Runs a benchmark on this machine, and writes its result to benchmarks/results/NAME.md."""
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

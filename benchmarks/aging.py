@@ -4,8 +4,6 @@ One node on this machine, with all keys in one partition. The cost is the node's
 compactions included. Exits with code 1 if a cost ever exceeds three times the first one.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import Final

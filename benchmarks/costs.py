@@ -6,8 +6,6 @@ CPU time. Figures are per put, for all three nodes together, and include the clu
 Each figure is the median of several runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

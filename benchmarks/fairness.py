@@ -9,8 +9,6 @@ Finally, with all leaders on one node, 256 callers put while all nodes are healt
 follower is paused 90% of the time. The cases alternate over several rounds. Figures are medians.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

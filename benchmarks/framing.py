@@ -7,8 +7,6 @@ example:
   python -m benchmarks framing --callers 1,16
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

@@ -4,8 +4,6 @@ wrk sends requests for random keys over 32 connections. The baseline for the CPU
 application on uvicorn that only calls `get`. Needs the programs etcd and wrk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -13,8 +13,6 @@ The exit code is 1 if the lag reaches 3 s, marks cost over a tenth, the switchov
 clusters differ.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -5,8 +5,6 @@ joins, on four nodes without moves, and while the fourth is drained. All nodes s
 the load, so runs with moves are compared with the runs on four nodes without moves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import count
 from operator import attrgetter

@@ -6,8 +6,6 @@ collection alternate in rounds. At the end, the benchmark deletes each large col
 until the sweeper has deleted its pages.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

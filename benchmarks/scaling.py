@@ -6,8 +6,6 @@ compactions caused by the runs count toward them. The ratio is that of the secon
 first, as the median over all pairs.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ medians.
 `--only plain,leases --workloads get --name leases` measures lease reads instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Final

@@ -5,8 +5,6 @@ needs root. Independent clients keep the nodes saturated. Then one node is throt
 killed for comparison. Each case has a new cluster, and each round shuffles the cases.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

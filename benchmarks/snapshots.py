@@ -5,8 +5,6 @@ Between the two runs of each pair, that process times single snapshots under the
 snapshot includes its write pause, so that time is an upper bound on the pause.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence

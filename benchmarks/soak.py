@@ -10,8 +10,6 @@ smallest memory budget: a larger block cache would still be filling at the end, 
 leak. All other settings have their defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import combinations

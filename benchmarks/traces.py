@@ -6,8 +6,6 @@ includes a sampling decision per put. The collector discards all spans, and its 
 counted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -10,8 +10,6 @@ minimum work of a transfer without a transaction: two gets, then three increment
 medians.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence

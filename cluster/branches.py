@@ -9,8 +9,6 @@ each choice loses acknowledged writes, and the operator decides. A branch counts
 the nodes' notes show otherwise, so a missing note costs a question, and no data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum

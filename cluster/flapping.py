@@ -6,8 +6,6 @@ Only the return to a preferred leader waits: the node may still win an election,
 node that stops.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -4,8 +4,6 @@ Raft names a member by its replica id and member epoch (docs/internals/protocols
 Clients, addresses and status reports use replica ids only.
 """
 
-from __future__ import annotations
-
 from typing import Final, NewType
 
 NodeId = NewType("NodeId", str)

@@ -8,8 +8,6 @@ A node gives up its data only for a map that continues its own lineage and has k
 Two running parts both refuse clients, because neither can know which has the writes that matter.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

@@ -19,8 +19,6 @@ only one end is busy, the node ignores only short stalls. Traffic excuses nothin
 TCP keeps retransmitting more packets than a full link would drop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass

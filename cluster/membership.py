@@ -4,8 +4,6 @@ Its results are guesses that affect only timing: they wake the groups that an un
 leads, and let requests fail early with "no majority". Safety never depends on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final
 

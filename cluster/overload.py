@@ -17,8 +17,6 @@ vain. So a busy node reports its delay, and only that report lengthens the clien
 ever.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import ceil
 from typing import Final, NamedTuple

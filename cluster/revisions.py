@@ -11,8 +11,6 @@ seen. Saved tokens would miss locks acquired after the backup, and would not car
 different partitioning.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _MARGIN: Final = 1 << 32

@@ -4,8 +4,6 @@ The same log produces the same state, so differing hashes indicate corruption. R
 disagree with the majority are reported as damaged. If no hash has a majority, no replica is blamed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum, unique

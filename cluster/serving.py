@@ -27,8 +27,6 @@ An outdated node waits while one of its groups has no leader, because all volume
 rolled back, and `kvstore recover` then needs its data.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Recognizes a cluster that a recovery has split into parts with different data."""
 
-from __future__ import annotations
-
 from kvstore.cluster.errors import LOST_NODES_SERVE, RECOVERED_TWICE
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.lineage import continues

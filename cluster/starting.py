@@ -13,8 +13,6 @@ start from a lost disk, and a silent peer may have data. A majority of empty nod
 for Raft, but two lost disks would then create a second cluster.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

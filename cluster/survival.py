@@ -7,8 +7,6 @@ That function also takes the voters that a group is about to get, because a lead
 node that has just been stopped.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass

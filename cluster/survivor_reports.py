@@ -1,7 +1,5 @@
 """What the surviving nodes of a disaster report, as the input of a recovery (recovery.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 

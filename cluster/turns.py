@@ -8,8 +8,6 @@ Most of a call's work is done after its start, in rounds that many calls share, 
 timed. Instead, the limit follows the weight that recent turns have handled in TURN_S.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from math import inf, sqrt

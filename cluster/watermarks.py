@@ -11,8 +11,6 @@ and its run.
 A watermark that is forgotten or too low only detects less, and so does a forgotten run.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

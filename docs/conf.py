@@ -4,8 +4,6 @@ The source folder is the whole repository, so the pages' relative links work bot
 site. The README is the start page, and the table in docs/README.md gives the reading order.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import tomllib

@@ -7,8 +7,6 @@
 Connects to the nodes in KVSTORE_ENDPOINTS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """`python -m kvstore` is the kvstore command."""
 
-from __future__ import annotations
-
 import sys
 
 from kvstore.cli.main import main

@@ -9,8 +9,6 @@ link, so that every reader finds a matching pair after a crash, and each renewal
 key.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -3,8 +3,6 @@
 A plain `pip install` would miss the environments of uv and pipx, which have no `pip` in PATH.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

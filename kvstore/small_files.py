@@ -1,7 +1,5 @@
 """Finds and reads the small files that users name: settings, tokens and certificates."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -4,8 +4,6 @@ The numbers are those of Linux. A Python that was built with old C headers, such
 not name these options, although the kernel has them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Fixtures and helpers shared by several folders: a cluster of real nodes, and the CLI."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -6,8 +6,6 @@
   its first type, so the later clause raises TypeError.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

@@ -3,8 +3,6 @@
 Needs Debian's chromium package, or the path of another Chromium in KVSTORE_CHROMIUM.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs a campaign of tests/campaigns.toml for the Makefile, which sets PATH, JOBS and CHAOS."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

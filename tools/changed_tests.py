@@ -4,8 +4,6 @@ A package's tests are in the folder of the same name. Tests of the packages that
 to `make test`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Asks git what has changed, for the tools that check only a change."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

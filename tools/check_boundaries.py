@@ -6,8 +6,6 @@ Features get a dispatcher, but may use only the members in FEATURE_INTERFACE. Th
 dispatcher `dispatcher` or `_dispatcher`, so the check goes by that name.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Iterator

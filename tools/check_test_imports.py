@@ -5,8 +5,6 @@
 What several tests share belongs in a module that says what it holds, such as tests/support/bank.py.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ Needs Chromium, and pngquant to compress the files. Three nodes serve a small lo
 then one of them is killed. The screenshot with 64 nodes shows synthetic data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import subprocess

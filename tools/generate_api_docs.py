@@ -3,8 +3,6 @@
 First does the same for `Client`, which is generated from AsyncClient.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

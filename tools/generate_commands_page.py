@@ -3,8 +3,6 @@
 The rules and examples at the top of that page are written by hand.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import textwrap

@@ -4,8 +4,6 @@ In that template, `${codec.limits.KEY_BYTES_MAX}` stands for a constant under `k
 without a dot for an entry of `_DERIVED`. The number is converted to the unit that follows it.
 """
 
-from __future__ import annotations
-
 import pkgutil
 import re
 import sys

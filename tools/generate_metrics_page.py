@@ -1,7 +1,5 @@
 """Generates the tables in docs/reference/metrics.md, or verifies them with --check."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Final

@@ -5,8 +5,6 @@ runtime at least as new as its generator. So the code is generated with the olde
 and tests run with the newest runtime.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

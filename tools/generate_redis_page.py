@@ -6,8 +6,6 @@ python -m tools.generate_redis_page           write the page
 python -m tools.generate_redis_page --check   exit with 1 if the page is out of date
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from collections.abc import Iterator

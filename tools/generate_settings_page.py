@@ -3,8 +3,6 @@
 With --check, only verifies them.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable

@@ -10,8 +10,6 @@ INFO  jepsen.util - 2   :ok       :cas   [3 0]
 ```
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -3,8 +3,6 @@
 Usage: python tools/layer_environment.py FOLDER WHEEL. That saves installing 1.4 GB a second time.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import sysconfig

@@ -6,8 +6,6 @@ The file names no index, unlike uv.lock and pylock.toml, so it works with any mi
 all platforms, and for Python 3.14 and later.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tomllib

@@ -5,8 +5,6 @@ traceback)`, which Python has deprecated. So where warnings are errors, as in ma
 a cancellation would turn into a DeprecationWarning. This hook makes it `throw(value)`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ commands, HTTP routes and the values of the Helm chart.
 release, and `breaks` compares it with the current code.
 """
 
-from __future__ import annotations
-
 import argparse
 import dis
 import inspect

@@ -8,8 +8,6 @@ another environment, to check that the compiled build does the same as the inter
 event. Exits with code 1 if a seed has two different traces or violates an invariant.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

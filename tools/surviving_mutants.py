@@ -5,8 +5,6 @@
 mutmut takes its module and tests only from pyproject.toml, so it runs in a copy of the checkout.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Runs three local nodes: without TLS, with a user's certificate, and with a token
 the bare interpreter before every command. The table has the median ratios of wall-clock time.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

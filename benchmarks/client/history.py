@@ -4,8 +4,6 @@ The backup is written directly, with one base and an increment for each second. 
 case: a running backup of so little data would write a base every hour.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import os

@@ -3,8 +3,6 @@
 Each input line names a method of `Watchers` and its arguments. The process prints the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -9,8 +9,6 @@ a real AsyncClient with its own connections to all nodes. With `--clients grpc`,
 one connection with one `Watch` stream, and resumes at the next node when its stream ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Builds the programs that inject delays, and sets and measures the delays of one store."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

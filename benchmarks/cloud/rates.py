@@ -1,7 +1,5 @@
 """Loads two stores in turn with requests for cold keys, while another client gets a cached key."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -11,8 +11,6 @@ example, which loads the keys only the first time:
   python -m benchmarks cloud --data-dir /var/tmp/cloud --parts etcd --only get-256,put-256
 """
 
-from __future__ import annotations
-
 import os
 from argparse import Namespace
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """Measures whether work that reads much from a slow disk keeps a node from responding."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """Runs copies of loaded clusters of kvstore and etcd, under the delays of an injector."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ each run. Earlier releases run this file too, so it imports nothing from `benchm
 `everyday.go` and `python_etcd_load.py` make the same calls on etcd.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Builds load generators in Go, with the etcd and gRPC libraries that Debian packages."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

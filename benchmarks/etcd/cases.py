@@ -1,7 +1,5 @@
 """The loads that are compared, and the client processes that run each load on each store."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Three etcd nodes on this machine, with etcd's defaults: each write is synced to disk."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Compares `increment` with `min`, `update`, and a compare-and-swap loop on etcd. 
 three nodes, and the three ways take turns in each round.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

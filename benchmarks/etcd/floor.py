@@ -1,7 +1,5 @@
 """Measures the minimum cost of a call and a write on this machine, without kvstore's own work."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

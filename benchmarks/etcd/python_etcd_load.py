@@ -3,8 +3,6 @@
 That client connects to one node, so the processes are spread over the nodes.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack

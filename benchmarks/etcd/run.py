@@ -20,8 +20,6 @@ examples:
   python -m benchmarks etcd --build 0.7.0=/opt/old/bin/python --stores 0.7.0 --name release
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

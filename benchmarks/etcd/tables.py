@@ -1,7 +1,5 @@
 """The tables of the comparison with etcd: a row for each case, and a column for each store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from statistics import geometric_mean

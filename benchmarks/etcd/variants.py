@@ -1,7 +1,5 @@
 """The builds and layouts of kvstore that the comparison with etcd measures."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

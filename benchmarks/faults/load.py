@@ -4,8 +4,6 @@ The process reads a `Load` and the endpoints as one line of JSON, connects, repo
 ready, waits for "go", and at the end prints its requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

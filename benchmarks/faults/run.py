@@ -5,8 +5,6 @@ clusters, which suffer it at the same time. A fault of one node hits the leader 
 etcd, and a follower in another. It takes about eight minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

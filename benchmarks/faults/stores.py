@@ -1,7 +1,5 @@
 """Starts clusters of kvstore and etcd on three hosts each."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

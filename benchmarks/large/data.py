@@ -1,7 +1,5 @@
 """Loads a cluster once, and runs disposable copies of it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Follows the file LOG of a node's RocksDB, for what the node's metrics do not say."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import suppress

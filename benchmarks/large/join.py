@@ -1,7 +1,5 @@
 """A fourth node joins while a client writes, and is killed three times on the way."""
 
-from __future__ import annotations
-
 import os
 import time
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ The default of 10 GB needs 70 GB of free space. Exits with code 1 if a key is lo
 a node exits.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Puts the nodes' table files into the operating system's page cache, or evicts them from it."""
 
-from __future__ import annotations
-
 import mmap
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Keys whose values can be checked without keeping a copy of the values."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from random import Random

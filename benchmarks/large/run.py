@@ -13,8 +13,6 @@ example, which loads the keys only the first time:
   python -m benchmarks large --keys 10000000 --data-dir /var/tmp/large
 """
 
-from __future__ import annotations
-
 import os
 from argparse import Namespace
 from collections.abc import Iterator, Sequence

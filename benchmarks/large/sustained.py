@@ -7,8 +7,6 @@ example, which shares the loaded keys with the benchmark large:
   python -m benchmarks sustained --data-dir /var/tmp/large
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from argparse import Namespace

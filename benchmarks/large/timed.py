@@ -1,7 +1,5 @@
 """Measures the duration and the peak memory of a restart, scans, a rebuild and a scrub."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

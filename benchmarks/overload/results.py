@@ -1,7 +1,5 @@
 """The tables and the chart of the result. Does no I/O."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -12,8 +12,6 @@ example:
   python -m benchmarks overload --only transfer --stores kvstore --clients 200
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """When calls arrive, and the figures that follow from their outcomes. Does no I/O."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Ways to map a key to one node. All use kvstore's hash function."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -11,8 +11,6 @@ example:
   python -m benchmarks placement --nodes 30 --partitions 1024
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter

@@ -3,8 +3,6 @@
 Each load is a context manager that starts what runs all the time, and yields periodic tasks.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -9,8 +9,6 @@ RocksDB's memtables and block cache are bounded, but take days to fill under thi
 for leaks uses `other_mib`: the resident memory, less the most that these buffers have held.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 import time

@@ -6,8 +6,6 @@ together. The second run from Redis finds nothing to copy. Needs redis-server.
 The exit code is 1 if the import from Redis has less than a quarter of the file's rate.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

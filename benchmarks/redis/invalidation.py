@@ -3,8 +3,6 @@
 The delay is counted from the moment at which the write is sent, and from its reply.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Sequence

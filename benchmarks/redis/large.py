@@ -5,8 +5,6 @@ gateway every 20 ms. The exit code is 1 if such a SET takes 0.5 s, if a leader c
 than a tenth of the expired hashes still have their pages.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import time
 from collections.abc import Callable, Iterator, Sequence

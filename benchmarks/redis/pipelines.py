@@ -4,8 +4,6 @@ Both serve the same keys, and take turns. Each pipeline is a MULTI on one new ke
 sends it. Single commands and job queues show whether anything else has become slower.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

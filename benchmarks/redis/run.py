@@ -13,8 +13,6 @@ and there are 10,000 keys. This needs `go` and `valkey-server`.
     make bench-redis BENCH='--only celery,rq,bullmq,web --name redis-applications'
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

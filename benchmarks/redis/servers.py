@@ -1,7 +1,5 @@
 """Starts the servers that are compared: gateways, one Redis, and Valkey with two replicas."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

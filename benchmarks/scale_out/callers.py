@@ -5,8 +5,6 @@ each run. If it reads a JSON array of times instead of "go", it makes a call at 
 program in `benchmarks/etcd` makes the same calls on etcd.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

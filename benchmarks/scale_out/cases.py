@@ -1,7 +1,5 @@
 """The clusters that the benchmark compares, and the loads that each of them gets."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final

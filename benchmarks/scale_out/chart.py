@@ -1,7 +1,5 @@
 """Draws throughput against nodes as SVG text, with one panel for each call. Does no I/O."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from benchmarks.scale_out.cases import CALLS, LAYOUTS, LISTING_DIVISOR, Setting

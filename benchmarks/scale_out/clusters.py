@@ -1,7 +1,5 @@
 """Clusters of kvstore and etcd whose nodes have a CPU quota, and one measured run on them."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

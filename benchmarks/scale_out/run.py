@@ -16,8 +16,6 @@ example:
   python -m benchmarks scale-out --only kvstore-3,kvstore-9 --rounds 3
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The tables of the result: rates, their ratios within each round, and what limited the runs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from itertools import combinations
 from statistics import median

@@ -4,8 +4,6 @@ The process reads a `Load` as one line of JSON, and reports that it is ready. Fo
 it prints the longest call and the number of failed calls since the last.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -1,8 +1,6 @@
 """The operations. Each yields the name of a step once that step is done, and leaves the cluster as
 it found it."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

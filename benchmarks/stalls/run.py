@@ -6,8 +6,6 @@ gateway that pause for 10 ms. etcd has eight callers in Go, and each operation h
 store runs at a time. It takes about a quarter of an hour.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """Limits the memory and the CPU time of processes, as a container does (cgroups(7))."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

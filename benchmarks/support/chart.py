@@ -1,7 +1,5 @@
 """Draws panels with a line for each store, side by side, as SVG text. Does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial

@@ -4,8 +4,6 @@ Every load generator uses the line protocol of `kvstore.proof.bench.processes`, 
 targets.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

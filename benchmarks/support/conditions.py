@@ -1,7 +1,5 @@
 """What every result says about its run: failed and unsent calls, and other work on the machine."""
 
-from __future__ import annotations
-
 import os
 import time
 from typing import Final

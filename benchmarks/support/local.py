@@ -1,7 +1,5 @@
 """Helpers for benchmarks that run a local cluster."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from random import Random

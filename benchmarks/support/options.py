@@ -1,7 +1,5 @@
 """The options that all benchmarks have."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads the resource use of processes (proc(5)) and directories."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Summarizes pairs of runs, and writes results as Markdown tables."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path

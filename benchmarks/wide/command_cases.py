@@ -1,7 +1,5 @@
 """Whole runs of kvstore's commands, beside those of etcdctl and valkey-cli."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

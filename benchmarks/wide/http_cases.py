@@ -1,7 +1,5 @@
 """Requests to the HTTP gateway, beside the JSON gateway of etcd's leader."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Redis commands through the gateway, beside one Valkey that syncs every write."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial

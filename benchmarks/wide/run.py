@@ -15,8 +15,6 @@ and the two sides of a case one after the other, in random order. The result has
 The Python client is left out: `python -m benchmarks etcd --only everyday` measures its calls.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

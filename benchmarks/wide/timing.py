@@ -1,7 +1,5 @@
 """Times one call, and says what an interface must provide to be compared with its peers."""
 
-from __future__ import annotations
-
 import resource
 import time
 from collections.abc import Callable, Mapping, Sequence

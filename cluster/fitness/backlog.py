@@ -4,8 +4,6 @@ Counts of entries cannot tell, because an entry may have a few bytes or a few me
 and `ok-to-stop` count on no replica with a backlog.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import Final

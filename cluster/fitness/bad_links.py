@@ -5,8 +5,6 @@ is distant, lossy or overloaded as a whole has no unfit node. Between zones, the
 no fault either, however long; only added delay is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 

@@ -8,8 +8,6 @@ accept no entries, and may be unable to store a vote, so an election could leave
 last backup. The price is that writes wait 1.5 s longer if only one node is affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -7,8 +7,6 @@ Periods are measured by the clock, because a node that is short of CPU skips tic
 is one period, however long it is. Nodes tell each other their figures in link probes (../links.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

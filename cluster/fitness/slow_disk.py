@@ -9,8 +9,6 @@ An idle node tests its slow disk with small writes, so a disk that is slow only 
 again in a quiet period.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -15,8 +15,6 @@ A leader whose disk hangs gives up its leadership, after two to four election ti
 node could lead, the leader keeps its role, because reads need no disk.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto, unique
 

@@ -4,8 +4,6 @@ Nobody serves reads during an election, and one that needs a slow disk or a loss
 seconds. The rule also holds for the return to a preferred leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from functools import partial
 from typing import NamedTuple

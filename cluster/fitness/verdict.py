@@ -1,7 +1,5 @@
 """Turns good and bad periods into the verdict that a node is slow, and ends that verdict."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -3,8 +3,6 @@
 Ties are broken by distance on the hash ring, so a node that returns gets its old partitions back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from typing import Final
 

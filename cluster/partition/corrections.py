@@ -10,8 +10,6 @@ history: within a large zone, balancing may afterwards return a partition to a n
 left.
 """
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.balance import least_loaded
 from kvstore.cluster.partition.map import NodeInfo, PartitionInfo

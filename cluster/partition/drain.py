@@ -1,7 +1,5 @@
 """Checks, before a node is drained, that the drain can complete."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 

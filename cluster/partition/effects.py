@@ -1,7 +1,5 @@
 """The result of a meta group command: a new cluster map, or the reason why nothing changed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import Enum, unique
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the partitions with much of the load, and gives them different leaders."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -12,8 +12,6 @@ until its replacement has caught up. The swap is a single joint consensus change
 so the group never shrinks in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ unreachable, a newcomer replaces it instead of becoming a fourth. When the group
 unreachable voters are removed first.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, ReplicaId, replica_of

@@ -17,8 +17,6 @@ partition has at most one move in progress.
 Clients are told which node is leaving, because that node may still lead.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

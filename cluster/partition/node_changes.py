@@ -1,7 +1,5 @@
 """The meta group commands that add, change and remove nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 

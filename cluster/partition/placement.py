@@ -1,7 +1,5 @@
 """Pure functions that build the first cluster map and plan leadership transfers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass

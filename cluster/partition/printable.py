@@ -5,8 +5,6 @@ would refuse different commands. This table is that of Python 3.14, on which sto
 applied. Changing it would change the meaning of their entries.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from functools import cache
 from typing import Final

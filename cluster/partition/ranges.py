@@ -4,8 +4,6 @@ Partition i of P holds the hashes h with floor(h · P / 2^64) = i. So P need not
 and doubling P splits each range in two: partition i becomes 2·i and 2·i + 1.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from kvstore.cluster.ids import PartitionId

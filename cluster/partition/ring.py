@@ -19,8 +19,6 @@ But rendezvous hashing and Maglev balance single keys better and need no planner
 faster, and two partitions for each node, our default, are too coarse for an even spread.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache

@@ -4,8 +4,6 @@ A node without a zone keeps its weight's share. As a zone of its own, it would g
 got none, giving zones to a running cluster, node by node, would move all data to the first three.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvstore.cluster.ids import ReplicaId

@@ -7,8 +7,6 @@ load balancing does not undo the swap. Each swap reduces the number of pairs of 
 share a zone, so the process terminates.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from itertools import islice, product

@@ -1,7 +1,5 @@
 """The settings of a group's Raft core."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 
 from kvstore.cluster.raft.lease import LeaseConfig

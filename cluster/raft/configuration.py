@@ -12,8 +12,6 @@ Neither the old nor the new voters can then decide alone while replicas learn of
 different times. *Learners* (4.2.1) receive entries, but do not vote or count toward a quorum.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvstore.cluster.ids import MemberId

@@ -7,8 +7,6 @@ u8 version = 1 | voters | outgoing | learners | demoted       each: u16 n | n ×
 All integers are little-endian. The encoding is canonical: equal configurations have equal bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import pairwise
 from struct import Struct, pack, unpack_from

@@ -9,8 +9,6 @@ At startup the core takes the configuration of the applied state, and
 `LogStorage.membership_entries` finds later ones, so no start reads the whole log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

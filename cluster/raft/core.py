@@ -18,8 +18,6 @@ becomes quiet automatically. A read wakes a group only if it needs heartbeats: w
 the host's leadership check (`begin_leadership_check`) is late.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from kvstore.cluster.errors import InvariantViolation, NotLeader

@@ -14,8 +14,6 @@ The length of the lease and the events that could cut a promise short are the su
 R3 and R4 in docs/internals/protocols.md.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from typing import Final

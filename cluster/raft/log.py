@@ -16,8 +16,6 @@ Otherwise the completion of an old write would confirm the entries that have sin
 written ones.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -9,8 +9,6 @@ frozen dataclass takes three times as long to construct. For the same reason the
 have explicit constructors: mypyc does not compile a generated one, which is nine times slower.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum, unique
 

@@ -24,8 +24,6 @@
   mean that the snapshot has not arrived yet.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import IntEnum, unique
 from typing import Final

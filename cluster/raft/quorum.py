@@ -4,8 +4,6 @@ Every function takes `VoterSets` rather than a plain set. Joint consensus (disse
 needs a majority of each of two sets, and only this module has to know that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from enum import Enum, unique
 from typing import Protocol

@@ -4,8 +4,6 @@ This is ReadIndex (dissertation 6.4), carried out by a replica that need not lea
 have been made after the read arrived. docs/internals/protocols.md has the argument.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple

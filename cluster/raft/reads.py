@@ -11,8 +11,6 @@ for all its groups (`Raft.begin_leadership_check`). If that request is lost, the
 carries the check's number instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from kvstore.cluster.errors import ProposalRefused

@@ -1,7 +1,5 @@
 """The numbered bundle of work that `Raft.ready()` returns to the host."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum, unique
 

@@ -8,8 +8,6 @@ applied entries are committed. The leader retries a failed snapshot when it next
 receiver, which prevents a tight loop.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvstore.cluster.ids import Index, Term

@@ -16,8 +16,6 @@ So every message waits while the term or vote is not persisted, which always app
 granted vote. Otherwise only acknowledgements wait, and only until their entries are persisted.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A replica's status report, for operators and for the host."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from kvstore.cluster.ids import Index, MemberId, Term

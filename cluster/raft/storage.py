@@ -1,7 +1,5 @@
 """The interface through which the core reads the log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

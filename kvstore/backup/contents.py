@@ -1,7 +1,5 @@
 """An order-independent checksum for comparing two sets of keys and values."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -8,8 +8,6 @@ section   start frame | rows frame* | end frame
 ```
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from dataclasses import astuple, dataclass

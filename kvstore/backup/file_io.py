@@ -4,8 +4,6 @@ Devices, pipes and standard output count as streams, and are written directly. F
 with `kvstore/durable.py`.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -6,8 +6,6 @@ file   prologue | mark frame | changes frame* | end frame
 ```
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass

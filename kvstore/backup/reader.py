@@ -5,8 +5,6 @@ CorruptionError. Both errors name the file and say what to do. A reader keeps on
 users and roles and a few frames of the file in memory.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterator

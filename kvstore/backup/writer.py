@@ -6,8 +6,6 @@ is held until that partition is complete. If the backup is one snapshot of the w
 all data is held until the end.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

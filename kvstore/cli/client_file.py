@@ -1,7 +1,5 @@
 """Reads the user's config file, which has defaults for the shared options."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from pathlib import Path

@@ -4,8 +4,6 @@ The scripts of --show-completion run kvstore with `_KVSTORE_COMPLETE=complete_SH
 typed line in other variables.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Turns the outcome of a command into a stable exit code and a one-line error message."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The entry point of the kvstore command."""
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

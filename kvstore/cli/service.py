@@ -1,7 +1,5 @@
 """What a long-running command needs to be a service: metrics, probes and a clean end on SIGTERM."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """Warns before the certificates of a gateway, a mirror or a continuous backup expire."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager

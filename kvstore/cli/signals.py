@@ -1,7 +1,5 @@
 """Ends a long-running command in an orderly way on SIGTERM, and when its terminal closes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

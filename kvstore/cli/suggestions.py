@@ -4,8 +4,6 @@ A suggested command needs the typed options that select a cluster and log in. Wi
 go to the default cluster. Variables and the config file apply to it anyway.
 """
 
-from __future__ import annotations
-
 import re
 from argparse import Namespace
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The part of AsyncClient that follows changes: watches, live mappings and waits."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Literal, overload
 

@@ -6,8 +6,6 @@ partition. Other callers pay nothing: nodes always send this information, and th
 decodes it on request.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

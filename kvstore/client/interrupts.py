@@ -4,8 +4,6 @@ Python runs a signal handler between any two steps of the main thread. A job's t
 raises TimeoutError, for example, which looks just like the timeout of one of the client's sockets.
 """
 
-from __future__ import annotations
-
 from traceback import walk_tb
 from types import FrameType
 

@@ -1,7 +1,5 @@
 """Optional client-side metrics of calls to nodes."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """Waits for several operations, whether they succeed or fail, and tells which errors last."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Iterable

@@ -4,8 +4,6 @@ A program that finds out by trying causes refusals in the audit log, and may be 
 first steps. The answer is only advice: the nodes check every call, and roles may change.
 """
 
-from __future__ import annotations
-
 from asyncio import get_running_loop
 from dataclasses import dataclass, field
 from functools import partial

@@ -1,7 +1,5 @@
 """Optional OpenTelemetry spans for a client's calls (docs/reference/metrics.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence, Sized
 from contextlib import contextmanager, nullcontext
 from functools import partial, wraps

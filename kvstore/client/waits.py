@@ -1,7 +1,5 @@
 """Lets one task end the waits of others, when it closes the object that they wait for."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress

@@ -8,8 +8,6 @@ Rows are sorted by key, within and across chunks. The bytes that a node sends ar
 file unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

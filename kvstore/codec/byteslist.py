@@ -5,8 +5,6 @@ u32 n | n × u32 length (0xFFFFFFFF: absent) | the strings, one after another   
 ```
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from io import BytesIO

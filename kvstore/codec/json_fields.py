@@ -3,8 +3,6 @@
 The encoding is canonical: sorted keys, no spaces, ASCII.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Key ranges and sets of them, as used by permissions and watches."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from operator import itemgetter

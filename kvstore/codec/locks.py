@@ -1,7 +1,5 @@
 """What clients and nodes both know of locks: their fences, and the marks in their values."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from re import fullmatch
 from typing import Any, Final

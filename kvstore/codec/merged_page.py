@@ -8,8 +8,6 @@ refusal    u8 reason
 The page has all keys of the range, or as many as the scan's limit asks for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum, unique
 from struct import Struct

@@ -30,8 +30,6 @@ encoding is canonical: sorted keys, no spaces, ASCII. A missing, unknown, duplic
 field raises an error that names it, since a node that guessed a command's meaning would diverge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, cast
 

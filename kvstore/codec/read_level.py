@@ -9,8 +9,6 @@ Any replica may serve these reads. Scans use the same layout, with a scan in pla
 page in place of the records (scan.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from struct import Struct, error
 from typing import Final

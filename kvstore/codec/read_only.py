@@ -10,8 +10,6 @@ A partition counts the READ_ONLY operations that it has applied, and ignores one
 count as its *version*. So a delayed copy of an operation cannot undo a later one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from struct import Struct

@@ -8,8 +8,6 @@ Nodes respond to reads with the stored bytes, and the client decodes them. `expi
 partition's clock (server/storage/state/expiry.py), and is 0 if the key has no TTL.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final

@@ -13,8 +13,6 @@ command was not applied this time (docs/internals/protocols.md), and give the pa
 index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum, unique

@@ -6,8 +6,6 @@ either brace is missing or the tag is empty (`{}`), the whole key is hashed. The
 Redis Cluster's hash tags.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

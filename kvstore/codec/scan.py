@@ -23,8 +23,6 @@ connection and one pace. The client chooses the view's id, so a retried request 
 Each page carries the view's revision, and the client compares them: a scan never mixes two moments.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Sequence

@@ -37,8 +37,6 @@ Other clients see only a hash of a transaction's id, because anyone who knows th
 the transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum, unique

@@ -3,8 +3,6 @@
 In JSON, valid UTF-8 becomes a string, and any other bytes become {"base64": "…"}.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 JsonText = str | dict[str, str]

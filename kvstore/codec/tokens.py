@@ -26,8 +26,6 @@ plausible (`client/dispatch/tokens.py`).
 The checksum detects strings that were truncated, altered or mixed up.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Mapping

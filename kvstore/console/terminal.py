@@ -1,7 +1,5 @@
 """Fits sentences and tables to the width of a terminal. Pipes and files get them unchanged."""
 
-from __future__ import annotations
-
 import re
 import sys
 import textwrap

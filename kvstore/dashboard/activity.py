@@ -1,7 +1,5 @@
 """Computes rates and latencies from two successive polls of the nodes' metrics. Pure."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The actions that the page offers with --allow-changes. The CLI offers the same actions."""
 
-from __future__ import annotations
-
 from typing import Final, cast
 
 from kvstore import AsyncClient

@@ -1,7 +1,5 @@
 """The dashboard's event log, which describes changes in a cluster's status. Pure."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Every user of the machine can reach the dashboard's port, and so can other web s
 visitor's browser. The secrets that keep them out are in the URL that `kvstore dashboard` prints.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from hmac import compare_digest
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Explains a key for the page, without adding to the load and the refusals that the page shows."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvstore import AsyncClient

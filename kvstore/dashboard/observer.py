@@ -1,7 +1,5 @@
 """Polls a cluster's status, metrics and hot keys, and keeps the last minutes of activity."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

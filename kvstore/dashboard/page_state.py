@@ -1,7 +1,5 @@
 """Builds the JSON that the page shows (docs/operate/monitoring.md). Pure."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict

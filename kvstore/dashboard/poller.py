@@ -1,7 +1,5 @@
 """Polls the cluster on behalf of all open pages."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The dashboard's HTTP limits, security headers and responses."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """The certificates of a secure local cluster, in its `certs` directory, and its first user."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Advice for users of `kvstore local` whose cluster may run under Docker Compose instead."""
 
-from __future__ import annotations
-
 from typing import Final
 
 FIRST_PORT: Final = 7001

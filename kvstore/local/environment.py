@@ -3,8 +3,6 @@
 The user's settings and credentials may be those of another cluster, and must not reach them.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

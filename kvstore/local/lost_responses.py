@@ -6,8 +6,6 @@ the HTTP/2 frames, and replaces only the last frame of an applied write's respon
 reset. The caller discards the incomplete response, and both ends still agree on flow control.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final

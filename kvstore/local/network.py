@@ -5,8 +5,6 @@ proxy, in whatever process or language. The proxy has its own thread, because a 
 event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import AbstractContextManager

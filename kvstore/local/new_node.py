@@ -1,7 +1,5 @@
 """Chooses the name and port of a node that joins a local cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path

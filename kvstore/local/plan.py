@@ -1,7 +1,5 @@
 """Turns a requested configuration into a new local cluster, or checks it against a stored one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

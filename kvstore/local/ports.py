@@ -5,8 +5,6 @@ ports in turn, from one counter. The ports lie outside the ephemeral range, or a
 connection could take the port of a node that is briefly down.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -4,8 +4,6 @@ The system reuses pids, but never with the same start time. So the start time is
 signal. It comes from /proc on Linux, and from `ps` elsewhere.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

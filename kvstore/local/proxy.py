@@ -7,8 +7,6 @@ nodes can be cut, delayed, throttled or reset separately.
 Each connection buffers a bounded amount per direction, and then makes its sender wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

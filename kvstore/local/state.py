@@ -11,8 +11,6 @@ DIR/continuous.backup/   the same for a continuous backup, and its files in arch
 ```
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

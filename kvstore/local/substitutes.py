@@ -1,7 +1,5 @@
 """Finds the cluster of `kvstore local up` or Compose while its first node is down."""
 
-from __future__ import annotations
-
 import socket
 import time
 from contextlib import suppress

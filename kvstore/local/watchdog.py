@@ -4,8 +4,6 @@ The watchdog is a shell that reads from a pipe, which the system closes when the
 forked children have ended. Only then does it start Python. A line in the pipe dismisses it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

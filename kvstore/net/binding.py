@@ -1,7 +1,5 @@
 """Opens the listening socket of a server, on any operating system."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from asyncio.trsock import TransportSocket

@@ -1,7 +1,5 @@
 """Closes an asyncio server without leaking a connection."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

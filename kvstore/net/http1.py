@@ -1,7 +1,5 @@
 """The HTTP/1 server behind the dashboard and the metrics port. A connection serves one request."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Mapping

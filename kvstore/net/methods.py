@@ -6,8 +6,6 @@ SCRUB = Method(admin_pb2.ScrubRequest, admin_pb2.ScrubResponse)
 response = await channel.call(SCRUB, request, timeout_s)
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from copy import copy

@@ -4,8 +4,6 @@ These libraries replace the threads of the standard library with greenlets, whic
 thread. An event loop in a greenlet would block the others, or appear to them as their own loop.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import threading

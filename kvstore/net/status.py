@@ -1,7 +1,5 @@
 """gRPC's status codes and the error of a failed call. grpcio has both, but is slow to import."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum, unique
 from types import MappingProxyType

@@ -4,8 +4,6 @@ The header has no process id, because nodes cache decoded headers. Program and h
 percent-encoded. Anybody can send any name, so a name proves nothing.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """Compare-then-write transactions: their validation, encoding and results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, cast

@@ -3,8 +3,6 @@
 A pattern matches a whole name, byte by byte, and `*` also matches a slash.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Reads the value of a setting that is on or off."""
 
-from __future__ import annotations
-
 
 def is_on(value: object) -> bool:
     """Returns whether a node's settings would read `value` as true."""

@@ -1,7 +1,5 @@
 """Splits command lines into words, and refuses a line whose JSON that would damage."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -7,8 +7,6 @@ A user may do whatever any of its roles allows. Read and write permissions are s
 manages the cluster and its users, but the flag alone gives no access to keys.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -13,8 +13,6 @@ Each character of a prefix stands for one byte: "ÿ" is 255. Hashes are hexadeci
 `codec/meta.py`, one value has one encoding, and a field that is not expected is an error.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.codec.byteslist import CodecError

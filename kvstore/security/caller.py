@@ -1,7 +1,5 @@
 """The identity of a caller, as established by its connection and its call."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -8,8 +8,6 @@ DIR/NAME.key      its key
 ```
 """
 
-from __future__ import annotations
-
 import os
 import re
 import warnings

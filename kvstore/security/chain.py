@@ -1,8 +1,6 @@
 """Checks a certificate and its chain: whether peers would accept them, and when
 they expire."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from contextlib import suppress

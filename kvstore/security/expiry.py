@@ -1,7 +1,5 @@
 """When a certificate's expiry is announced, and in which words."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Tokens travel as `authorization: Bearer …`, which any gRPC client can send.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Final

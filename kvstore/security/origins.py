@@ -4,8 +4,6 @@ Browsers report where a request comes from. The Host header reveals DNS rebindin
 and Sec-Fetch-Site headers reveal cross-site requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from functools import lru_cache
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """Keeps tokens out of messages and logs, in case a user has passed one in the wrong place."""
 
-from __future__ import annotations
-
 import re
 
 

@@ -3,8 +3,6 @@
 This module is pure. `kvstore/server/node/inheritance.py` asks the other nodes what they require.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

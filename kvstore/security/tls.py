@@ -8,8 +8,6 @@ While TLS is optional, a node tries TLS first, and then plaintext, so neither si
 far the rollout has come.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import time

@@ -5,8 +5,6 @@ accept any node certificate of their CA at any address, because nodes move, and 
 through tunnels and published ports. A user's certificate is never accepted as a node's.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Error messages for failed TLS connections, with advice on what to do."""
 
-from __future__ import annotations
-
 import ssl
 from typing import Final
 

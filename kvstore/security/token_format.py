@@ -1,7 +1,5 @@
 """What a login token looks like. Clients need this, but nothing else of `access`."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

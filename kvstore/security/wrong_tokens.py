@@ -4,8 +4,6 @@ A valid token is never delayed, so an attacker cannot lock out others, even call
 address. This exemption does not make guessing feasible, because a token has 256 random bits.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final
 

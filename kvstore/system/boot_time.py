@@ -1,7 +1,5 @@
 """A monotonic clock that keeps counting while the machine is suspended."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads the memory limit that a container or systemd has set for this process (cgroups(7))."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final

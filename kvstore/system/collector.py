@@ -9,8 +9,6 @@ callers have left, or when memory has grown by more than the number of callers c
 Connections and watches break their own reference cycles when they end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -4,8 +4,6 @@ A node is given one implementation of each; tests and the simulation supply fake
 the node asks for the time, a random number, a file or a socket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol
 

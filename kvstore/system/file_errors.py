@@ -12,8 +12,6 @@ themselves read-only after an error. A failed sync always counts as damage, beca
 writes may be lost. Callers of `sync` therefore do not use this module.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from enum import Enum, auto, unique

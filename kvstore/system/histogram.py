@@ -1,7 +1,5 @@
 """A latency histogram of plain integers, which can be read at any time."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Final
 

@@ -13,8 +13,6 @@ a node with thousands of callers has frozen (system/collector.py), because visit
 elections. A fixed mmap threshold saved more memory, but a get of many values then timed out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ No other module of the node asks the operating system for the time or for a file
 manages its own files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Holds back signals while a process starts others."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """State and constants that the sync and async client fixtures share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

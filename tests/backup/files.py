@@ -1,7 +1,5 @@
 """Small backup files, made of plain dicts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path

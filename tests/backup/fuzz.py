@@ -1,7 +1,5 @@
 """Fuzzes the backup reader, mostly with mutated valid files: `python -m tests.backup.fuzz N`."""
 
-from __future__ import annotations
-
 import io
 import re
 import sys

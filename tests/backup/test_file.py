@@ -1,7 +1,5 @@
 """Backup files round-trip, and any corruption is rejected with advice."""
 
-from __future__ import annotations
-
 import io
 import os
 import zlib

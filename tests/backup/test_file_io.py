@@ -1,7 +1,5 @@
 """Backups written to pipes, standard output, symlinks and existing files."""
 
-from __future__ import annotations
-
 import os
 import stat
 import threading

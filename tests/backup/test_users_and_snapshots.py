@@ -1,7 +1,5 @@
 """Format 2: the users of a backup, and a snapshot that starts over."""
 
-from __future__ import annotations
-
 import io
 import sys
 from dataclasses import replace

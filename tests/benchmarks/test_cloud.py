@@ -1,7 +1,5 @@
 """The injected delays are real, and the sustained load is judged by its rate and memory."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

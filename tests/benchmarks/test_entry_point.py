@@ -1,7 +1,5 @@
 """`python -m benchmarks` runs every benchmark, and the docs give the figures of each."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

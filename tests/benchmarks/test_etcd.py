@@ -1,7 +1,5 @@
 """The comparison with etcd gives both stores the same load, and names missing packages."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

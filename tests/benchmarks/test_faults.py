@@ -1,7 +1,5 @@
 """The comparison under lasting faults counts failed requests and latency alike for both stores."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

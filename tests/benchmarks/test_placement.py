@@ -1,7 +1,5 @@
 """The methods of the placement benchmark have the properties that they are known for."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.placement.run import compare, measure, methods

@@ -1,7 +1,5 @@
 """The benchmark of stalls times every caller during each step of an operation."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.stalls.run import main, table

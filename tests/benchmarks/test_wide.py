@@ -1,7 +1,5 @@
 """The wide benchmark alternates the sides of each case, and says what it lacks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from random import Random

@@ -3,8 +3,6 @@
 Each backup that succeeds must restore to a state that the bank had.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

@@ -3,8 +3,6 @@
 KVSTORE_CHAOS_ROUNDS sets the number of two-minute runs, and KVSTORE_CHAOS_SEED the first seed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

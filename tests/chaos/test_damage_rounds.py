@@ -10,8 +10,6 @@ replaced often.
 rounds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -3,8 +3,6 @@
 If the undamaged nodes are still a majority, the cluster keeps serving the values that were written.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

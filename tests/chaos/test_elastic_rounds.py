@@ -4,8 +4,6 @@ No operation fails, nothing that was acknowledged is lost, and the judge finds n
 KVSTORE_CHAOS_PASSES says how often that is done, and KVSTORE_CHAOS_SEED the first pass's seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

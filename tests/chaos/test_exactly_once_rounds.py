@@ -3,8 +3,6 @@
 The tests print their measurements.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A simulated cluster of 100 nodes replaces a dead node."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S

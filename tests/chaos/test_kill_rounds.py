@@ -3,8 +3,6 @@
 KVSTORE_CHAOS_KILLS says how many leaders die.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -3,8 +3,6 @@
 KVSTORE_CHAOS_READS says how many reads the long test makes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from random import Random

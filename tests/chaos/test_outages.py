@@ -3,8 +3,6 @@
 KVSTORE_CHAOS_PASSES says how many times all nodes are restarted, one after the other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """A consumer group on two gateways, while nodes, gateways and consumers are killed."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 from collections import Counter

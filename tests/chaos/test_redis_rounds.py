@@ -1,7 +1,5 @@
 """Clients of two Redis gateways, while nodes and gateways are killed. Prints what it counted."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import time

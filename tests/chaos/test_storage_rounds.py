@@ -4,8 +4,6 @@ Files have their minimum size and values are large, so in most rounds a node die
 rollover, a flush, a segment release or a snapshot. `KVSTORE_CHAOS_SEED` reproduces a run's choices.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

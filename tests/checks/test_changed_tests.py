@@ -1,7 +1,5 @@
 """`make test-changed` selects the tests of what has changed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

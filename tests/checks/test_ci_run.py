@@ -1,7 +1,5 @@
 """The logic of `.ci/run`, in a checkout where `make` and the scripts are fakes."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

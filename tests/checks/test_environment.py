@@ -1,7 +1,5 @@
 """How `make` chooses a Python and prepares `.venv`. A fake pip records what it should install."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """A checkout works where Git makes no symbolic links, and its tests do not assume Linux."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

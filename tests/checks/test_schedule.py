@@ -1,7 +1,5 @@
 """The pytest plugins on which `.ci/run` relies, in a tiny checkout of their own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

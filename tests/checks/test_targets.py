@@ -1,7 +1,5 @@
 """The tests that CI leaves out are reached by a target of the Makefile."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A fake cluster, and the command line pointed to it."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterator
 from tempfile import TemporaryFile

@@ -4,8 +4,6 @@ A file is read or refused with a short message, in little time. Whatever was rea
 export and an import with the same options.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import lzma

@@ -1,7 +1,5 @@
 """A terminal emulator with a shell, to type into full-screen commands and read their screen."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

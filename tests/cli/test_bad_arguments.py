@@ -1,7 +1,5 @@
 """Invalid arguments give a one-line error and the right exit code, and have no effect."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

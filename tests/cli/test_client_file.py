@@ -1,7 +1,5 @@
 """Options from the user's config file, client.toml."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

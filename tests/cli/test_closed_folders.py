@@ -1,7 +1,5 @@
 """A file in a folder that the user may not enter does not count as absent."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

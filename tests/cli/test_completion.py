@@ -1,7 +1,5 @@
 """Tab completion for shells."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """No command silently accepts the empty value that an unset variable leaves behind."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

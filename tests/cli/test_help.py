@@ -1,7 +1,5 @@
 """`kvstore --help` groups the commands."""
 
-from __future__ import annotations
-
 import re
 
 from kvstore.cli.commands import HELP_SECTIONS, subcommands

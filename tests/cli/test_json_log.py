@@ -1,7 +1,5 @@
 """With --log-json every line on standard error is JSON, above all the one about a failed start."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -3,8 +3,6 @@
 The addresses of a test's own nodes stand in for the ports 7001 to 7003.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Messages for users: command suggestions, hints for starting, and escaped control codes."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

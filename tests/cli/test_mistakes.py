@@ -1,7 +1,5 @@
 """Commands that a script did not mean fail, and there is a safe way to write each."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Parsing of a command's options and arguments."""
 
-from __future__ import annotations
-
 import os
 from argparse import Namespace
 

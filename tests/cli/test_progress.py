@@ -1,7 +1,5 @@
 """How often a long command reports its progress."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cli import progress

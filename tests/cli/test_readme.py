@@ -4,8 +4,6 @@ tests/deploy/test_installation.py does so in a new installation, and tests/docke
 continues with the section on Compose.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """`kvstore shell`, with piped input and on a terminal."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Imports take most of a command's time, so a command loads only what it needs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Standard streams that are full, closed, broken or not Unicode."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

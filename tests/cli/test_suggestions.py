@@ -1,7 +1,5 @@
 """A command or an option that a message suggests works as printed."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shlex

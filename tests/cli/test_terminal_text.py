@@ -1,7 +1,5 @@
 """Control codes in user data are escaped in tables, messages and on terminals, not in pipes."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """A fake cluster for tests that have no event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Invalid arguments for every client operation, each with the expected error message."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

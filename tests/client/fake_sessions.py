@@ -1,7 +1,5 @@
 """The state machine's half of exactly-once writes, as it is promised (docs/use/guarantees.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -1,8 +1,6 @@
 """A small model of a partition's state machine, with conditional writes and transactions. It is
 written from docs/internals/format-command.md, independently of the real state machine."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple

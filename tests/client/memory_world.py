@@ -4,8 +4,6 @@ A write may be applied before, after or long after its call has failed, and even
 happens to entries that a deposed leader has left in the logs of other replicas.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from enum import Enum, auto, unique

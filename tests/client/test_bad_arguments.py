@@ -1,7 +1,5 @@
 """An invalid argument is named in the error, is rejected before sending, and changes nothing."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from typing import Any

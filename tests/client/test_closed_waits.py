@@ -1,7 +1,5 @@
 """Whatever waits ends when another task or thread closes it, and leaves nothing in the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Clients whose values are not bytes."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import (

@@ -4,8 +4,6 @@ As in tests/replica/test_costs.py: if a change makes an operation more expensive
 raise the expected count only for a reason. If it makes one cheaper, lower the count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable

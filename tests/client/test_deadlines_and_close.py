@@ -1,8 +1,6 @@
 """Operations that fail inside the client: by their deadline, by cancellation, because the client is
 closed, or because the outbox is full."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The client records metrics of its calls, and parses the metrics of the nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import AsyncClient

@@ -1,7 +1,5 @@
 """Unit tests of the client's backoff, deadline timer and outbox."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Prefixed clients, which add their prefix to keys and strip it from results."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import (

@@ -32,8 +32,6 @@ delay (client/transport/node_health.py).
   so that `close` finishes its cleanup.
 """
 
-from __future__ import annotations
-
 from kvstore.client.cache import near_cache
 from kvstore.client.dispatch import core, hedging
 from kvstore.client.lock import lock_queue, lock_wait, renewals

@@ -1,7 +1,5 @@
 """Client operations become tracing spans, and sampled ones send their context to the nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A client and a fake cluster in virtual time, over links of limited rate."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from random import Random

@@ -3,8 +3,6 @@
 tests/node/test_verdicts.py checks how a node gathers these facts, and acts on the verdicts.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cache
 from itertools import product

@@ -1,7 +1,5 @@
 """What a starting node does, case by case, as in "How a node joins" of the manual."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

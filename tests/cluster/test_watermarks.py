@@ -1,7 +1,5 @@
 """Which commit logs still contain a watermark, and how a node numbers its runs."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.watermarks import (

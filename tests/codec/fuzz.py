@@ -4,8 +4,6 @@ A decoder must return or raise CodecError, and do so quickly. Decoders are disco
 each is fuzzed with mutations of the samples that it accepts.
 """
 
-from __future__ import annotations
-
 import base64
 import importlib
 import pkgutil

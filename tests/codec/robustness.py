@@ -1,7 +1,5 @@
 """Checks that a decoder raises only CodecError on bad input, and allocates little memory for it."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable
 

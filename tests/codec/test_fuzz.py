@@ -1,7 +1,5 @@
 """A short run of the fuzzer for codecs."""
 
-from __future__ import annotations
-
 from tests.codec.fuzz import case
 from tests.support.fuzzing import run
 

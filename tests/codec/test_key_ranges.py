@@ -1,7 +1,5 @@
 """KeyRangeSet: which keys and ranges a set of prefixes covers."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Size limits: the limit itself is accepted, and one byte more is refused with a clear error."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.codec.command import OperationKind, encode_command

@@ -1,7 +1,5 @@
 """The encoding of reads that any replica may serve, and of their bounds."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

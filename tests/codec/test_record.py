@@ -1,7 +1,5 @@
 """Records are stored under keys and sent to clients unchanged, so the format must be stable."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The encoding of the results of writes, and of refusals."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

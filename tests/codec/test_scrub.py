@@ -1,7 +1,5 @@
 """Scrub marks: log entries that make replicas compare their data, and change nothing."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import Index, Term

@@ -1,7 +1,5 @@
 """The stream of a Raft snapshot: records, split into chunks at any byte."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

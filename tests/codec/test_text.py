@@ -1,7 +1,5 @@
 """Converting bytes to JSON values and table cells, and back from JSON."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

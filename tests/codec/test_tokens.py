@@ -1,7 +1,5 @@
 """Cursors and session tokens round-trip, and any other text is refused."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 

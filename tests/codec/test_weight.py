@@ -1,7 +1,5 @@
 """The weight of a command counts the parts of its transactions."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list

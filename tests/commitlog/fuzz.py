@@ -7,8 +7,6 @@ fields are not. The decoders may raise only their documented errors, may read no
 the size limit of a record, and must return only records that were written.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections import Counter

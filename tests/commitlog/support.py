@@ -1,7 +1,5 @@
 """Shared helpers for the tests of the commit log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

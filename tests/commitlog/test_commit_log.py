@@ -1,7 +1,5 @@
 """Appending, reading by position, segments and checkpoints."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 

@@ -5,8 +5,6 @@ segments at the start, and only unsynced batches at the end. A record that was r
 until it is released. The latest sticky records survive any release.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Disks that fail, and disks that are full."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The names of the log's files."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.server.commitlog.file_names import (

@@ -1,7 +1,5 @@
 """A short run of the fuzzer `python -m tests.commitlog.fuzz`."""
 
-from __future__ import annotations
-
 from tests.commitlog.fuzz import Fuzzer
 
 

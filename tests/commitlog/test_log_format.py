@@ -1,7 +1,5 @@
 """The bytes of headers and frames."""
 
-from __future__ import annotations
-
 from struct import pack, unpack_from
 
 import google_crc32c

@@ -1,7 +1,5 @@
 """Recovery of the commit log: torn tails, corruption, and missing or foreign files."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

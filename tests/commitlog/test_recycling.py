@@ -1,7 +1,5 @@
 """Recovery ignores stale bytes: recycled files, zeros, misplaced sectors, foreign or lost files."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -1,7 +1,5 @@
 """Segments that are released, spare files, and the bound on disk use."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The read-only survey of a log reports as corruption exactly what recovery refuses."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 

@@ -1,7 +1,5 @@
 """The sync mark, a file beside the log, distinguishes corrupt last batches from torn writes."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from random import Random

@@ -3,8 +3,6 @@
 `python -m tests.compat.large_log` prints it as input for replay_logs.py.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -3,8 +3,6 @@
 Only the last release also has its public API and the fields of its JSON output.
 """
 
-from __future__ import annotations
-
 import json
 import lzma
 import os

@@ -7,8 +7,6 @@ some logs end with DROP_EXTRAS and retries. It reads the logs as JSON: lists of 
 In 0.10.0 and earlier, `apply_batch` was called `apply_round`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from hashlib import sha256

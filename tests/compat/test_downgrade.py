@@ -4,8 +4,6 @@ rebuild or a failed call.
 `make test-upgrade` installs the last release and runs this.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

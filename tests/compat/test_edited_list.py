@@ -1,7 +1,5 @@
 """The data of every release keep their voters, even if the list was edited before the upgrade."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

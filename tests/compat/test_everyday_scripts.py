@@ -3,8 +3,6 @@
 `make test-upgrade` runs `everyday/script.txt` with the last release and with the checkout.
 """
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import ThreadPoolExecutor
 

@@ -4,8 +4,6 @@
 output.json in the folder of the last release.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shlex

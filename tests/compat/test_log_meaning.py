@@ -1,7 +1,5 @@
 """A log entry keeps its meaning: each release and the current code reach byte-identical states."""
 
-from __future__ import annotations
-
 import json
 import lzma
 

@@ -1,7 +1,5 @@
 """The data directories and backups of earlier releases can be opened and restored completely."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

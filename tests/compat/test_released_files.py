@@ -1,7 +1,5 @@
 """The small files in a release's data directories keep their meaning. No node runs for this."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

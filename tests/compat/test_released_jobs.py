@@ -1,7 +1,5 @@
 """A mirror and an import from Redis continue from the state that a release has left."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

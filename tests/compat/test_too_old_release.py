@@ -3,8 +3,6 @@
 `make test-upgrade` installs such a release and runs this.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

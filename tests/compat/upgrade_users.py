@@ -1,7 +1,5 @@
 """Upgrades a cluster with users node by node, and rotates a token at each stage."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from contextlib import suppress

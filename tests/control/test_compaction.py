@@ -1,7 +1,5 @@
 """Table-driven tests of the compaction policy: which entries and segments may be dropped."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import Index, ReplicaId

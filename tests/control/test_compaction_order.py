@@ -1,7 +1,5 @@
 """The commit log drops entries and segments only after nothing needs them any more."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId, group_of

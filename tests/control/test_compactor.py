@@ -1,7 +1,5 @@
 """Compaction keeps the commit log bounded under load, despite crashes and disk faults."""
 
-from __future__ import annotations
-
 import errno
 from random import Random
 

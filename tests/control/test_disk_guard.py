@@ -1,7 +1,5 @@
 """Full, failing and stuck disks under real hosts, logs and appliers."""
 
-from __future__ import annotations
-
 import errno
 from typing import NoReturn
 

@@ -1,7 +1,5 @@
 """Leaders leave a node whose links are much worse than the others', and for no other reason."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """When a primary partition may forget a transaction status, and when nodes abort a transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any

@@ -1,8 +1,6 @@
 """Partition moves: no write is lost, a node that leaves deletes its data, and a node that returns
 starts empty, whatever crashes in between."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The rebalancer on the meta group's leader: which moves it proposes, when, and what it logs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace

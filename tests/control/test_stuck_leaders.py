@@ -1,8 +1,6 @@
 """A leader whose disk hangs keeps leading, and serves reads, if no other node could be elected: the
 leader itself cannot persist a vote."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.fitness.stuck_disk import DiskTimeout

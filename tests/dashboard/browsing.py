@@ -1,7 +1,5 @@
 """Starts `kvstore dashboard`, and uses its page in a browser."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

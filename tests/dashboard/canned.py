@@ -1,7 +1,5 @@
 """A fake client with canned responses, to show more nodes than one machine can run."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

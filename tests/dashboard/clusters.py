@@ -1,7 +1,5 @@
 """Builds the `ClusterStatus` of a cluster in any state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The fixture `browser`, which the dashboard's tests share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Rates and latencies computed from two samples of the nodes' metrics."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.client.admin.node_metrics import NodeMetrics, parse_metrics

@@ -1,7 +1,5 @@
 """Colour-blind users can tell the nodes apart, and no node's colour looks like a warning."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

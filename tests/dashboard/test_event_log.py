@@ -1,7 +1,5 @@
 """The event log describes changes of the cluster in sentences."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kvstore.client.admin.status import ClusterStatus

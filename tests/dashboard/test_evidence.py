@@ -1,7 +1,5 @@
 """The dashboard, `top`, `status` and `explain` say only what the nodes have shown."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The observer keeps working with nodes that do not respond to all calls."""
 
-from __future__ import annotations
-
 import socket
 from unittest.mock import AsyncMock, Mock
 

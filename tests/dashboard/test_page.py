@@ -1,7 +1,5 @@
 """The dashboard in a real browser, while a cluster runs, fails and recovers."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The page in a real browser, fed with constructed states of a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

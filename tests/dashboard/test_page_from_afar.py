@@ -1,7 +1,5 @@
 """The page in a browser that reaches it over a network, or through a forwarded port."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Iterator

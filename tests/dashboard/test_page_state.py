@@ -1,7 +1,5 @@
 """The JSON state that the dashboard server sends to its page."""
 
-from __future__ import annotations
-
 import json
 import socket
 from dataclasses import replace

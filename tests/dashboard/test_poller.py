@@ -1,7 +1,5 @@
 """The cluster is polled often while a page is open, and rarely otherwise."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

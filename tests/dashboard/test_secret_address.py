@@ -1,7 +1,5 @@
 """Only those who know the printed address see what the dashboard's login may see."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

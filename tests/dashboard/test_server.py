@@ -1,7 +1,5 @@
 """The dashboard server serves its own page, and rejects requests from other sites."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """Stored values cannot control the terminal to which they are exported."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

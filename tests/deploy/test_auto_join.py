@@ -1,7 +1,5 @@
 """Real nodes that all start with one command, as under Kubernetes, Compose or systemd."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

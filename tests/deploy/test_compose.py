@@ -1,7 +1,5 @@
 """The compose files. `tests/docker/compose_check.sh` runs them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

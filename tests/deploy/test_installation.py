@@ -4,8 +4,6 @@ These tests download the newest dependencies, so they run only with `make test-i
 runs one case with the versions in the file that `INSTALLATION_CONSTRAINTS` names.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

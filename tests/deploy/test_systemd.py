@@ -1,7 +1,5 @@
 """systemd accepts the units, and the commands accept the example settings."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

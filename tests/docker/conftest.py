@@ -1,7 +1,5 @@
 """Chooses the version of Compose, and skips without the image that `compose_check.sh` builds."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

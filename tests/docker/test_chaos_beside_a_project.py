@@ -1,7 +1,5 @@
 """However `kvstore chaos --compose` ends, the user's project and the engine are as before."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

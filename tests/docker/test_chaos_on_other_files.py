@@ -1,7 +1,5 @@
 """`kvstore chaos --compose` runs the compose files that users write, or says why it cannot."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A volume at /var/lib/kvstore, where the image's own volume hides the data directory."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

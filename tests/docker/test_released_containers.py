@@ -1,7 +1,5 @@
 """The containers of release 0.10.0 find their data after an upgrade to the checkout's image."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The Compose file's added nodes come back after a removal, although their data are still there."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

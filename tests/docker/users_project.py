@@ -1,7 +1,5 @@
 """A user's Compose project on a real engine, and an inventory of all that a run could touch."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

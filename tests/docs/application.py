@@ -1,7 +1,5 @@
 """An application for the runbooks to work on: keys with TTLs, Redis collections and a lock."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

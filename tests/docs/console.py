@@ -5,8 +5,6 @@ port of 127.0.0.1, and each node gets its own `/etc/kvstore` and `/var/lib/kvsto
 runs in the background, and `systemctl` stops and starts it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The API reference of the Python library matches the docstrings, and is complete."""
 
-from __future__ import annotations
-
 import builtins
 import re
 import typing

@@ -1,7 +1,5 @@
 """The commands that back up a cluster and restore it do what the manual shows."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Console blocks that a page marks with <!-- run --> do what it shows: … stands for any text."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The commands of backup.md for continuous backups do what the page shows."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import closing, suppress

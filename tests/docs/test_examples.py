@@ -2,8 +2,6 @@
 a model. Blocks that use `run`, `begin`, `sizes`, `locks` or a snapshot run only on the cluster,
 because the model has none of them."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import gc

@@ -1,7 +1,5 @@
 """The calls and programs of docs/start/from-redis-and-etcd.md do what the page says."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

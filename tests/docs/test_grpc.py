@@ -1,7 +1,5 @@
 """The programs of docs/use/grpc.md work. tests/proxies runs its recipes and configurations."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

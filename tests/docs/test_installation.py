@@ -1,7 +1,5 @@
 """No page or message installs kvstore by its name: on PyPI, that name is another project's."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """docs/reference/limits.md has the limits that the code has."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

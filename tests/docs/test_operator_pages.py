@@ -3,8 +3,6 @@
 The tests add only the steps that the pages give in prose, such as starting the other nodes.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 from contextlib import closing

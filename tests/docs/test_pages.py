@@ -1,7 +1,5 @@
 """Links between pages resolve, and the files that a page mentions exist."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """docs/operate/security.md lists the permission that the nodes require for each RPC."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

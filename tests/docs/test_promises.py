@@ -3,8 +3,6 @@
 `make mutants` checks that each test finds its mutant, and `tests/mutants` that CI runs the test.
 """
 
-from __future__ import annotations
-
 import tomllib
 
 import pytest

@@ -1,7 +1,5 @@
 """The invariants of docs/internals/protocols.md name real code, checks and planted bugs."""
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

@@ -1,7 +1,5 @@
 """The commands of disasters.md for a lost majority and a rollback do what it shows."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The commands of redis.md do what the page shows, on free ports instead of the default ones."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

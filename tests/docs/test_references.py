@@ -1,7 +1,5 @@
 """Each page and heading of the manual that code, messages, alerts or the chart name exists."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The secondary index of examples/recipes/README.md keeps its promises."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import json

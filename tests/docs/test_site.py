@@ -1,7 +1,5 @@
 """The site's configuration is strict. `make site` applies it to the real pages."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The standby runbooks of disasters.md work in turn, with TLS and users, and lose no write."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

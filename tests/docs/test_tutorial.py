@@ -1,8 +1,6 @@
 """The tutorial's commands and its program do what it shows, on free ports, and for a user who
 has the settings of another cluster."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A program that uses transactions, deletes, TTLs, locks, Redis hashes and messages."""
 
-from __future__ import annotations
-
 import time
 from itertools import count
 from random import Random

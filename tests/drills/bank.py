@@ -1,7 +1,5 @@
 """Accounts in all partitions, whose sum no transfer changes."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Runs `kvstore` commands as processes, forked from one that has imported their modules."""
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """What every drill has: an application on a main site, a continuous backup, and a standby."""
 
-from __future__ import annotations
-
 import json
 import math
 import shlex

@@ -1,7 +1,5 @@
 """What an application has had acknowledged, and when."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Follows "Restore the lost writes" after a recovery, and judges the result."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Set
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The disasters of docs/operate/disasters.md, each with the steps that follow it."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

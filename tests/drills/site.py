@@ -1,7 +1,5 @@
 """A cluster with TLS and users, and the options that name it in commands."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each disaster runbook saves what the manual says, and leaves the cluster protected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial

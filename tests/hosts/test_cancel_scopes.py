@@ -1,7 +1,5 @@
 """A cancel scope of anyio ends its own block and no more, at whichever step it cancels a call."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import aclosing

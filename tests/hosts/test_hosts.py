@@ -1,7 +1,5 @@
 """One application (application.py) works in each host that docs/use/python.md lists."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

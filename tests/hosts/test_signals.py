@@ -1,7 +1,5 @@
 """Real signals at random moments: each exception of a handler reaches the caller of Client."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

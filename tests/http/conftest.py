@@ -1,7 +1,5 @@
 """One gateway on a node of its own, for the tests that disturb neither."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

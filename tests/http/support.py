@@ -1,7 +1,5 @@
 """Starts `kvstore http` as a process, and talks to it."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Runs OpenTofu, or else Terraform, with the manual's backend."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The manual works with curl, wget, Node.js, nginx, Chromium and ccache."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

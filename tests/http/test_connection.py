@@ -1,7 +1,5 @@
 """The socket of a connection to the gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """While nodes and gateways are killed, requests are linearizable, and a watch misses nothing."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The gateway's start and stop, outages, and changes of its cluster."""
 
-from __future__ import annotations
-
 import json
 import signal
 import time

@@ -1,7 +1,5 @@
 """schemathesis finds no server error, and no response that the document does not describe."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Readiness and watches notice that a gateway is cut off, and sit out smaller faults."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterator

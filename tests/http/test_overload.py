@@ -1,7 +1,5 @@
 """Oversized requests and stalled clients neither fill the gateway nor keep others waiting."""
 
-from __future__ import annotations
-
 import random
 import socket
 import time

@@ -1,7 +1,5 @@
 """Puts, watches and restarts behind nginx, HAProxy and a Node.js proxy that compresses."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import shutil

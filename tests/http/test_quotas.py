@@ -1,7 +1,5 @@
 """Requests take turns, and the gateway keeps a bounded number of clients."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from dataclasses import replace

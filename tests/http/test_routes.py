@@ -1,7 +1,5 @@
 """Keys, conditions, listings, transactions and watches."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

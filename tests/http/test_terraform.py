@@ -1,7 +1,5 @@
 """With the manual's backend, Terraform locks its state."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The body of a slow download moves to a file only if there is room, and stays whole."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from contextlib import closing

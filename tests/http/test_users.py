@@ -1,7 +1,5 @@
 """A request has the rights of its token, and the gateway has none."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """A temporary namespace with a release of the chart, and a pod that writes to it."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -3,8 +3,6 @@
 The tests share one release, and each leaves it healthy. The last two leave it with five nodes.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A release with TLS, users, backups, a standby and the Redis gateway, while a user writes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

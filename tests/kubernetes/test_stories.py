@@ -1,7 +1,5 @@
 """The stories of a release, which CI follows with local processes, in a real Kubernetes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.deploy.chart import stories

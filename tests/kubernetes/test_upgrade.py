@@ -1,7 +1,5 @@
 """A release of the last published chart and image upgrades with its values unchanged."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

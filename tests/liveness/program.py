@@ -5,8 +5,6 @@ leader of the keys, waits for a line that says that the fault has begun, and pri
 JSON. Its name lookups hang once SILENCE_FILE exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Real nodes for the table of liveness, and the faults that can be put in their clients' way."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

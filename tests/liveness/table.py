@@ -16,8 +16,6 @@ Calls have a timeout of TIMEOUT_S. This module imports nothing else of the tests
 | lookup | the connections break, and the name server is silent |
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from kvstore import AsyncClient, KVStoreError

@@ -5,8 +5,6 @@ machine that is not overloaded.
 then run instead, set KVSTORE_RELEASED_PYTHON as `make test-upgrade` does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

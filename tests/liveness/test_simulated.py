@@ -1,7 +1,5 @@
 """The table of liveness in the simulator, which has no name lookups."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

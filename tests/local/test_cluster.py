@@ -1,7 +1,5 @@
 """Creating, reattaching and deleting local clusters, and the errors for invalid requests."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """Isolated nodes and lost responses on a local cluster with `network_faults`."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

@@ -1,7 +1,5 @@
 """The processes, ports and default folder of local clusters. A reused pid is never confused."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A local cluster stays within reach, and gives advice that works, after nodes have left."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Metrics are named by Prometheus's conventions, and written in its format."""
 
-from __future__ import annotations
-
 import re
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The files for Prometheus and Grafana name metrics that exist, and every alert is explained."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

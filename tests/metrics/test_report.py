@@ -1,7 +1,5 @@
 """Rendering the metrics yields to the event loop regularly."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Checks the models and their planted bugs with Spin."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

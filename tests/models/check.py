@@ -1,7 +1,5 @@
 """What `make models` demands of each model."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

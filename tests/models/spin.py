@@ -1,7 +1,5 @@
 """Runs Spin's exhaustive search on one model."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

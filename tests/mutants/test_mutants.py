@@ -1,7 +1,5 @@
 """Mutants apply to the current sources, and the tool reports which test kills each of them."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import json

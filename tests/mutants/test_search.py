@@ -1,7 +1,5 @@
 """Which mutants the tool selects, what counts as finding one, and what it records."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext
 from dataclasses import replace

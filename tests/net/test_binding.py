@@ -1,7 +1,5 @@
 """Every listener has the kernel probe its callers, whose hosts may vanish without a reset."""
 
-from __future__ import annotations
-
 import socket
 import sys
 

@@ -1,7 +1,5 @@
 """The HTTP/1 server answers one request per connection, within its limits."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

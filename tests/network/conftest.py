@@ -1,7 +1,5 @@
 """The fixtures `hosts` and `zoned_hosts`: networks of hosts that end with the test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path

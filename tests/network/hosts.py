@@ -1,7 +1,5 @@
 """A network of hosts that can also start clusters and programs, and stops them at its end."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """One node of three has a bad network for good: the cluster serves on, and names that node."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

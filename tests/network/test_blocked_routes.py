@@ -1,7 +1,5 @@
 """A client whose route to one node is blocked reaches that node through another one."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

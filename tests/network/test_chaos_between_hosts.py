@@ -1,7 +1,5 @@
 """A short run of `kvstore chaos` between hosts, which must keep serving during a lasting fault."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

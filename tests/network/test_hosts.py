@@ -1,7 +1,5 @@
 """Each fault between hosts does to packets what it says."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

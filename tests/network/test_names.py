@@ -1,7 +1,5 @@
 """An outage of DNS, and a node that is too distant for one timeout to cover all of connecting."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -5,8 +5,6 @@ cause no election, while all small puts of another client succeed. `-m chaos -s`
 the matrix, and prints the figures.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

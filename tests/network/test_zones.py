@@ -1,7 +1,5 @@
 """What calls cost between real hosts in distant zones (docs/operate/operating.md)."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 n1 to n3 are the voters. n4 is an initial node that may never have taken part, and n5 was removed.
 """
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from random import Random

@@ -1,7 +1,5 @@
 """What a node reports about its certificates, in its log and its status."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A node's exit code tells its supervisor whether a restart can help."""
 
-from __future__ import annotations
-
 import errno
 import os
 

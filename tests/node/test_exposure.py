@@ -1,7 +1,5 @@
 """A node serves other machines without a login only if its settings say so."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

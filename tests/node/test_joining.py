@@ -1,7 +1,5 @@
 """A node that joins a running cluster: its settings, its replica id, and its restart."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """A node knows a log's last client write after compaction, and never reports an earlier one."""
 
-from __future__ import annotations
-
 from itertools import product
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The lease duration that a node has promised to leaders survives a restart."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """How a node finds its replica id: from its data directory, its settings or the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node notes where the term of its start has ended, however the entries fall into batches."""
 
-from __future__ import annotations
-
 from itertools import combinations, pairwise
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A reader of standard error that stalls does not stall the node."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

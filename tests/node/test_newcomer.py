@@ -1,7 +1,5 @@
 """A node without data does not found a second cluster if its peers founded one without it."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from functools import partial
 from random import Random

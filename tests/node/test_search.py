@@ -1,7 +1,5 @@
 """A node without contact to a majority asks every known address where its peers are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Tracing on a node needs optional packages, and follows OpenTelemetry's environment variables."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

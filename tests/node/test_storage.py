@@ -1,7 +1,5 @@
 """What a starting node makes of the files that a power cut, a bad disk or sudo has left."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """`systemctl start` returns only when the node has caught up."""
 
-from __future__ import annotations
-
 import os
 import socket
 

@@ -1,7 +1,5 @@
 """A node uses only certificates that its peers and clients can accept, whichever CA issued them."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 verdicts.txt has the verdicts of release 0.16.0. They guard data, so change one only on purpose.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 from pathlib import Path

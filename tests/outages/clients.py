@@ -1,7 +1,5 @@
 """The clients of the manual's table of outages. Each repeats one step in a thread of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Writes through failovers, on simulated nodes that keep very few write sessions."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections import Counter

@@ -1,7 +1,5 @@
 """The Redis gateway, with a real client, on a simulated cluster that loses its majority."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

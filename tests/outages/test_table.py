@@ -1,7 +1,5 @@
 """Real clients sit through outages of real nodes, and see what docs/use/guarantees.md says."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -1,7 +1,5 @@
 """A `Watch` stream that lacks some partitions ends only if another node may do better."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import AsyncMock
 

@@ -1,7 +1,5 @@
 """A wrong file name must not fill the memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

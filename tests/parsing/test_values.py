@@ -1,7 +1,5 @@
 """Parsing of addresses and sizes; the error for an invalid one says what to write."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.client.dispatch.core import parsed_endpoints

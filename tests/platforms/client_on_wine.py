@@ -1,7 +1,5 @@
 """A pytest plugin that leaves out the client's tests that cannot run under Wine."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

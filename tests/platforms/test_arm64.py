@@ -3,8 +3,6 @@
 `make test-arm64` installs the ARM64 Python.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

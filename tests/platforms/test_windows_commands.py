@@ -3,8 +3,6 @@
 The cases are the scenarios of tests/cli/every_command, which cover all commands of the parser.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path

@@ -1,7 +1,5 @@
 """On Windows, the processes of `kvstore lock` never run beside those of the next holder."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

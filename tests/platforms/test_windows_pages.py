@@ -4,8 +4,6 @@ The nodes have the default ports, so `make test-windows` creates a network names
 connections are delayed, as on real Windows.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

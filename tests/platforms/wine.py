@@ -1,7 +1,5 @@
 """Runs the Windows Python that `make test-windows` has installed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

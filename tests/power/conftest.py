@@ -1,7 +1,5 @@
 """Real file systems whose power the tests cut. The tests skip where there can be none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cluster and its continuous backup, on machines that lose power at chosen moments."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

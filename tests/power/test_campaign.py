@@ -1,7 +1,5 @@
 """After a power cut, nothing acknowledged is lost, and each node starts without an operator."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`kvstore chaos` cuts the power, and so finds a bug that SIGKILL cannot show."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A cut loses exactly what was not synced, and only ever hits the disk's own image."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The small files that a later command relies on survive a power cut at any step."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Access changes by admins are logged, and admin calls by other users are denied."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A running node reclaims the disk space of deleted keys."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

@@ -4,8 +4,6 @@
 address has four parts instead of two.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """One byte over a limit is refused before anything is proposed, and the limit is named."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Values of 1 MB do not pile up in a node or a gateway, whether their calls succeed or not."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The metrics and health endpoints of real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -3,8 +3,6 @@
 The tests remove from Python what those systems lack: see tests/support/windows and macos.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

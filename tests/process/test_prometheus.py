@@ -4,8 +4,6 @@ Every panel of the dashboard has something to show, and alerts fire when a node 
 disk is full.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -4,8 +4,6 @@ Each case runs with and without TLS. The nodes' addresses in the cluster map are
 nginx listens on them.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`kvstore recover` on real nodes. tests/simulation/faults/test_recovery.py has the finer cases."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

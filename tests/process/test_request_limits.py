@@ -3,8 +3,6 @@
 Methods and fields come from the descriptors, so new ones are covered as soon as they exist.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import tracemalloc

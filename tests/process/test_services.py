@@ -1,7 +1,5 @@
 """The gRPC services that other languages and tools use: plain calls, health and reflection."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any

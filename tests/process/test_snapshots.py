@@ -1,7 +1,5 @@
 """Snapshots of real nodes, through the blocking client."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import Client, Codec, LocalCluster, SnapshotExpired

@@ -1,7 +1,5 @@
 """Traces of real nodes: the spans of a put as a collector receives them, and collector outages."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """Watches on real nodes neither miss nor repeat a change, whichever nodes die."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

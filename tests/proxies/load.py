@@ -1,7 +1,5 @@
 """Counters, a lock and followers in every language, and what they must add up to."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Builds and drives the programs of examples/grpc."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

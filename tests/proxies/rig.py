@@ -5,8 +5,6 @@
 Behind a proxy, nothing listens at the addresses that the nodes advertise.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,8 +1,6 @@
 """The guarantees hold for clients in every language, directly and behind each proxy."""
 
 # ruff: noqa: T201 - `make chaos-proxies` shows the figures
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -1,7 +1,5 @@
 """The recipes of examples/grpc, in the cases that random faults seldom reach."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Long runs of commands that may keep their collections open, and reads of the results."""
 
-from __future__ import annotations
-
 import random
 
 ADDING = [

@@ -1,7 +1,5 @@
 """Runs commands on a store in memory, without a server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

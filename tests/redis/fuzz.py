@@ -4,8 +4,6 @@ The parser may only return requests or raise ProtocolError, and the result must 
 the bytes are cut into pieces. Valid requests must round-trip.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 

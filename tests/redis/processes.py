@@ -1,7 +1,5 @@
 """Starts `kvstore redis` as a process, and talks to it."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The bit commands and LCS."""
 
-from __future__ import annotations
-
 from tests.redis.conftest import Commands
 
 

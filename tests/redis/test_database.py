@@ -1,7 +1,5 @@
 """Listing, counting and deleting the keys of a database."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

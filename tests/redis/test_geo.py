@@ -1,7 +1,5 @@
 """Searches find every member in their area. tests/redis/comparison checks the replies."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """HELP lists exactly the subcommands that the gateway has."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.gateways.redis.server.gateway import ALL_COMMANDS

@@ -1,7 +1,5 @@
 """HyperLogLogs. tests/redis/comparison checks their bytes and their counts against Redis."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """`kvstore redis` as a process, on real nodes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

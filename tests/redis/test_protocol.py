@@ -1,7 +1,5 @@
 """The parser of requests, and the encoding of replies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

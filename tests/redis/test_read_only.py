@@ -1,7 +1,5 @@
 """The gateway on a real node whose keys are read-only, as after a switchover."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Iterator

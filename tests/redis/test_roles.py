@@ -1,7 +1,5 @@
 """Notifications and monitoring on a real node, for users who may not use the whole prefix."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import AsyncClient, LocalCluster, Tls

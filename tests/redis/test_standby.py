@@ -1,7 +1,5 @@
 """Consumer groups, HyperLogLogs, positions and the setting of notifications reach a standby."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvstore import AsyncClient

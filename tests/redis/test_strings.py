@@ -1,7 +1,5 @@
 """Strings, counters and TTLs."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.gateways.redis.core.layout import MARKER

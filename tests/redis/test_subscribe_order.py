@@ -1,7 +1,5 @@
 """As in Redis, a SUBSCRIBE counts from its arrival, even if its reply has not been read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Two tenants with a database each learn nothing of each other, and cannot disturb each other."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

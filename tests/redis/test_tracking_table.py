@@ -1,7 +1,5 @@
 """The table of client tracking: the order of invalidations, and its bound."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

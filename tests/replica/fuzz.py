@@ -8,8 +8,6 @@ write only under the prefix of the next generation, and buffer at most one recor
 it accepts as complete must be one that was sent.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Detects needless elections in any Raft group of real hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A partition that takes part in transactions. The test plays their primary partitions."""
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import Index, PartitionId, group_of
 from kvstore.codec.change import ChangeStatus, decode_change_result
 from kvstore.codec.command import OperationKind, encode_command

@@ -1,7 +1,5 @@
 """Admission control on a host: limits, request timeouts, and the reasons given for rejections."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Committed entries are applied in order, and a scrub mark is reported before any later entry."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import cast

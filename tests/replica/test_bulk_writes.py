@@ -1,7 +1,5 @@
 """Bulk writes wait outside the log, and hold up neither other clients nor other groups."""
 
-from __future__ import annotations
-
 from collections import deque
 from types import SimpleNamespace
 from typing import Any

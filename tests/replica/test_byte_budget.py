@@ -1,7 +1,5 @@
 """Heavy commands and reads take one turn each, over all partitions, and other work runs between."""
 
-from __future__ import annotations
-
 from itertools import count, pairwise
 
 import pytest

@@ -5,8 +5,6 @@ If a change raises a cost, investigate it, and raise the expected figure only fo
 lowers a cost, lower the figure too, so that the gain is kept.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields

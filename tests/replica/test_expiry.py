@@ -1,7 +1,5 @@
 """Keys expire by the partition's clock, and only through entries of its log."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 import pytest

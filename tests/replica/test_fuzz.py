@@ -1,7 +1,5 @@
 """A short run of the fuzzer that `python -m tests.replica.fuzz` runs at length."""
 
-from __future__ import annotations
-
 from tests.replica.fuzz import Fuzzer
 
 

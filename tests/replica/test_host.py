@@ -1,7 +1,5 @@
 """The host, which runs rounds over all Raft groups of a node, tested without clock or sockets."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

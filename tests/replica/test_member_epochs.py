@@ -1,8 +1,6 @@
 """A node that left a group and rejoined is a new member: messages to or from its earlier member
 epoch are ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

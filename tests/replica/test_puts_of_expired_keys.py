@@ -1,7 +1,5 @@
 """A plain put of a key whose TTL has ended creates a new key, wherever that TTL is recorded."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.codec.change import Action, Mutation, encode_change

@@ -1,8 +1,6 @@
 """Requests that wait in a replica: each gets a response, none too early, and a definite status only
 if the outcome is certain."""
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import GroupId, MemberId, group_of
 from kvstore.cluster.raft.messages import Message
 from kvstore.cluster.raft.ready import Ready

@@ -1,7 +1,5 @@
 """How `SpaceMonitor` classifies a node's free disk space, and the reasons that it gives."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.server.replica.space import Space, SpaceMonitor

@@ -1,8 +1,6 @@
 """A node traces a bounded number of requests and entries, and reports the log write of an entry
 only when it has persisted that very entry."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import GroupId, Index, MemberId, Term

@@ -1,7 +1,5 @@
 """A cluster whose only partition keeps its history, and watch calls that record their response."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvstore.cluster.ids import ReplicaId, group_of

@@ -4,8 +4,6 @@ The real host, log pipeline, commit log and applier; the network is a queue, the
 and the test decides when a log write completes. Deterministic.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace

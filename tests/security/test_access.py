@@ -1,7 +1,5 @@
 """Users, roles and tokens: who may do what, and how that changes."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Users and roles as bytes: in the meta group's state, and in its log."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`kvstore certs create`: what it writes, and that other TLS implementations accept it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

@@ -1,7 +1,5 @@
 """TLS connections: which are accepted, and that each rejection explains what to do."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

@@ -1,7 +1,5 @@
 """Certificates that expire while they are in use."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from datetime import UTC, datetime, timedelta

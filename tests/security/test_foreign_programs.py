@@ -1,7 +1,5 @@
 """Third-party programs connect with the same certificate files."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from asyncio.subprocess import PIPE, STDOUT

@@ -1,7 +1,5 @@
 """Client credentials: a token, from a string or a file."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

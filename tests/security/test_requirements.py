@@ -1,7 +1,5 @@
 """The TLS and auth requirements that a node inherits when its settings leave them out."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.errors import ConfigurationError

@@ -1,7 +1,5 @@
 """Gateways, mirrors and backups warn of the certificates that they use."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Responses to wrong tokens are delayed with exponential backoff."""
 
-from __future__ import annotations
-
 from kvstore.security import wrong_tokens
 from kvstore.security.wrong_tokens import DELAY_S_MAX, RESET_AFTER_S, WrongTokenCounter, delay_s
 

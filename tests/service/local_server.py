@@ -1,7 +1,5 @@
 """A node's server with a test service of raw bytes, and helpers to connect to it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

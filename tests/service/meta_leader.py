@@ -1,7 +1,5 @@
 """A fake leader of the meta group (replica 1), for tests of the admin services."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Which `Batch` calls a turn starts, on a host that has only a clock and a read budget."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A node has caught up when every group that depends on it can count on its vote and its log."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,8 +1,6 @@
 """Connections and watches that end leave no reference cycles, which a busy node would keep for
 long (kvstore/system/collector.py)."""
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Hot keys are found among very many keys, in bounded memory, by sampling few operations."""
 
-from __future__ import annotations
-
 import tracemalloc
 from random import Random
 

@@ -1,7 +1,5 @@
 """A node records the load of the calls that it serves."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """The node's server: health, reflection, timeouts, bad input, shutdown and listen addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Simulated clusters without load or faults, for scripted tests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Large simulated clusters without clients, and what their nodes cost while idle."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

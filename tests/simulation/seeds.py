@@ -4,8 +4,6 @@ Any change to the product changes what happens in a seed. So a test names the ru
 and takes the first of them that shows its situation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import islice
 

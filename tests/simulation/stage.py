@@ -1,7 +1,5 @@
 """A simulated cluster for scripted tests: programs whose calls a test can hold back."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Callable, Coroutine, Iterator, Sequence

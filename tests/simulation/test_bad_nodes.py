@@ -1,7 +1,5 @@
 """What leaders, the status and readiness do about a node that loses packets, freezes or is cut."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """A step of the wall clock is no outage, and an outage is no step."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """Simulated elections and registrations outlast faults, and planted bugs in them are found."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.client.lock import campaign

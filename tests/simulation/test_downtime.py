@@ -1,7 +1,5 @@
 """TTLs run on while a partition is down, and no single wall clock can shorten them."""
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Engines that stall writes, and crashes between a flush and its completion callback."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

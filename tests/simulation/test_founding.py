@@ -4,8 +4,6 @@ The simulator fails a run in which a node of the previous release is sent an ent
 read, or has a map of a later level.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

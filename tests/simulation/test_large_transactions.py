@@ -1,7 +1,5 @@
 """Large transactions on three simulated nodes, with pieces of four keys."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import islice
 

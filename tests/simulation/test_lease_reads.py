@@ -3,8 +3,6 @@
 They see every acknowledged write as long as clock drift stays within the `--lease-reads` bound.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

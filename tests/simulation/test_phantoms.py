@@ -1,7 +1,5 @@
 """The judge of the mixed workload finds phantoms if nodes do not check ranges."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.judge.call import Feature

@@ -1,7 +1,5 @@
 """The resolves of a transaction piggyback on the client's next writes, and wait only briefly."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A few seeds of each profile."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.simulation.campaign import Task

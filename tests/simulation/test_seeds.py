@@ -1,7 +1,5 @@
 """Simulated clusters under all kinds of faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.simulation.campaign import Task

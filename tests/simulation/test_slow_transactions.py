@@ -1,7 +1,5 @@
 """Commits that take long: of distant clients, over thin links, and beside small transactions."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Simulated processors are free, so this measures only how long nodes wait for each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from typing import Final

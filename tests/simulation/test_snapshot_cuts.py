@@ -1,7 +1,5 @@
 """Interrupted snapshot transfers are resumed, and no invariant is violated."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The mixed workload on thin links, and service while a fault lasts."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.simulation.campaign import Task

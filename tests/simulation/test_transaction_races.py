@@ -1,7 +1,5 @@
 """Transactions whose messages arrive at the worst moment (docs/internals/protocols.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

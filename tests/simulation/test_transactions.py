@@ -1,7 +1,5 @@
 """Cross-partition transactions in simulation: bugs that only show in a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

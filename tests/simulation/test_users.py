@@ -1,7 +1,5 @@
 """Simulated users whose permissions change find bugs planted in the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

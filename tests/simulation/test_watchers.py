@@ -1,7 +1,5 @@
 """Simulated watchers find bugs planted in the nodes and in the client library."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Workers (simulated clients that run the workloads) find bugs planted in the client library."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

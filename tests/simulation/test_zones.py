@@ -1,7 +1,5 @@
 """What calls cost between distant zones, in round trips (docs/operate/operating.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator

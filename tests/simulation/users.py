@@ -1,7 +1,5 @@
 """Manages the users of a stage that demands logins."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from random import Random
 

@@ -1,7 +1,5 @@
 """Command builders for tests, and a minimal model of puts and deletes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

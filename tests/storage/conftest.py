@@ -1,7 +1,5 @@
 """Both engines, for every test that takes `engine` or `engine_maker`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

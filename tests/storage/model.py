@@ -4,8 +4,6 @@ Operations are plain values here. A prepare records the writes that it promises,
 exactly those, so the model has no way to refuse a prepared part.
 """
 
-from __future__ import annotations
-
 import struct
 from copy import copy
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Generates random logs of all operations over a few keys, and encodes the model's operations."""
 
-from __future__ import annotations
-
 from struct import pack
 
 from kvstore.codec import steps

@@ -1,7 +1,5 @@
 """A stored recovery plan of releases 0.13.0 to 0.15.0 has the effect that it had on their nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import group_of

@@ -1,7 +1,5 @@
 """Waits until a real cluster has recovered: all members vote, are caught up and have equal data."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """A bank workload whose balances have a constant sum, and whose states are all distinguishable."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Each key has one writer, whose values count up. Each write names the revision th
 the order of a key's values and the revision of each are known.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Certificates for tests: valid ones, ones from another cluster, and expired ones."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tiny git repositories, for the tests of tools that look at changes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each caller repeatedly adds 1 to a counter. In the end, a counter must include e
 increment once, and every increment with an unknown outcome at most once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from random import Random

@@ -5,8 +5,6 @@ seconds, those without the test's waits for a core, its kind and its id. The kin
 `function`, or `unfinished` if it has not passed. `.ci/run` prints the costliest tests.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform

@@ -1,7 +1,5 @@
 """Corrupts a node's files as a failing disk would, given a file, a kind of damage and a seed."""
 
-from __future__ import annotations
-
 from enum import StrEnum, unique
 from pathlib import Path
 from random import Random

@@ -8,8 +8,6 @@ processes are slow anyway, so a line for their file has their sum.
 updates the lines of the tests in the file TIMES, which `cpu_times` has written.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from pathlib import Path

@@ -5,8 +5,6 @@ then passes, so does the session. Each such test is printed as flaky with its fi
 line in that file. A test without a clock fails only for a reason, and is never repeated.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

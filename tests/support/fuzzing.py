@@ -1,7 +1,5 @@
 """Helpers for fuzzers: corruption of valid inputs, and a loop over cases that a seed reproduces."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import sys

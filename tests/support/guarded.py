@@ -1,7 +1,5 @@
 """Three in-process nodes that require authentication, with certificates and test users."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext

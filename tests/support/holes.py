@@ -1,7 +1,5 @@
 """Black-hole addresses that never respond, as if a firewall dropped the packets."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

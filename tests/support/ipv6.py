@@ -1,7 +1,5 @@
 """Skips tests on a machine without IPv6."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Finds the node that leads the most partitions, whose failure has the greatest effect."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from kvstore import AsyncClient

@@ -1,7 +1,5 @@
 """Temporarily lowers the resource limits of this process."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Skips tests that need a feature of Linux."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

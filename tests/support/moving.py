@@ -1,7 +1,5 @@
 """Moves the nodes of a local cluster to new addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from kvstore import LocalCluster

@@ -1,7 +1,5 @@
 """A real nginx on loopback, with all its files in one folder."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

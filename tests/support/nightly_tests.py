@@ -3,8 +3,6 @@
 Unlike chaos tests, these cases run under plain `pytest`.
 """
 
-from __future__ import annotations
-
 import tomllib
 from collections import defaultdict
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Lists the open files of a running process."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 It listens on the socket that its argument names, until its standard input ends.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import marshal

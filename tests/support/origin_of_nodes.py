@@ -1,7 +1,5 @@
 """The process from which `warm_nodes` forks nodes. It reads requests from standard input."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -6,8 +6,6 @@ that was sent before it ended. A write that definitely failed must not be visibl
 written again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from random import Random

@@ -4,8 +4,6 @@ A test with the marker `no_clock` is pure, or runs in virtual time. It passes ho
 a core, so it can run at the lowest priority. Any other test counts as one with a real clock.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import signal

@@ -6,8 +6,6 @@ has seen: the highest revision of each partition, and the highest number of each
 not return anything older.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import dataclass, field

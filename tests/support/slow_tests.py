@@ -5,8 +5,6 @@ A test that starts processes is slow, unless it is marked `smoke`. Any other tes
 too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import cache

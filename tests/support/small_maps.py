@@ -1,7 +1,5 @@
 """Builds cluster maps with one partition."""
 
-from __future__ import annotations
-
 from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
 
 

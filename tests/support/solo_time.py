@@ -5,8 +5,6 @@ stops while a thread waits for a core. So a short timeout cannot expire merely b
 is busy. Unlike `virtual_time`, this loop works with real sockets, threads and gRPC servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import sys

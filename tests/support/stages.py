@@ -3,8 +3,6 @@
 The markers still select the tests. These rules only rule files out, by their path and their text.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

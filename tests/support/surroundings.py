@@ -1,8 +1,6 @@
 """The client settings of a user who has another cluster: tests hide real ones, and set up false
 ones."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import select

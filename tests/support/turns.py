@@ -1,7 +1,5 @@
 """Lets the event loop run its pending callbacks."""
 
-from __future__ import annotations
-
 import asyncio
 
 

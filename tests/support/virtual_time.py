@@ -1,7 +1,5 @@
 """An event loop with virtual time: the clock stops while code runs, and jumps to the next timer."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Coroutine

@@ -3,8 +3,6 @@
 Simulated worlds have `until` methods of their own, which also advance their clocks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ child of the test, and that `ps` shows another command line. Tests of imports, o
 the start itself use `subprocess.Popen`.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import select

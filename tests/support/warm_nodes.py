@@ -6,8 +6,6 @@ parent's command line, and the exit code is not available. Where that matters, u
 which starts nodes as users do.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

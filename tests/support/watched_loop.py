@@ -1,7 +1,5 @@
 """Runs a cluster with users on an event loop in another thread, and measures that loop's stalls."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """A process with many callers runs a full garbage collection only when necessary."""
 
-from __future__ import annotations
-
 import gc
 from dataclasses import replace
 from unittest.mock import Mock

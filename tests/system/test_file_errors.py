@@ -1,7 +1,5 @@
 """Classification of file errors as damage or as retryable."""
 
-from __future__ import annotations
-
 import errno
 import os
 

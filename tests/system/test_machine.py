@@ -1,7 +1,5 @@
 """The installed build, compiled or interpreted, is detected from the origin of a module."""
 
-from __future__ import annotations
-
 from importlib.machinery import ModuleSpec
 
 import pytest

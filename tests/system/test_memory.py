@@ -1,7 +1,5 @@
 """A command frees its unused memory whenever it has grown, within a share of its CPU time."""
 
-from __future__ import annotations
-
 import weakref
 
 import pytest

@@ -1,7 +1,5 @@
 """The node's interfaces to the OS: file system (real and in-memory), clock and worker thread."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl

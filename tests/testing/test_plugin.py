@@ -1,7 +1,5 @@
 """The pytest plugin's fixtures as users' tests see them; pytest runs in subprocesses."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

@@ -1,8 +1,6 @@
 """Fixtures, local clusters and our own tests work for a user who has the client settings of another
 cluster, and never call that cluster."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

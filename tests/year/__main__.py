@@ -1,7 +1,5 @@
 """Runs a year: `python -m tests.year short|full FOLDER`. The folder keeps the logs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """What jumps between busy days cannot show: absences, an outage, and idleness in real time."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

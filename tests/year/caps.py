@@ -1,7 +1,5 @@
 """What may grow during a run, up to which limit, and where the manual says so."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

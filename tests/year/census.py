@@ -1,7 +1,5 @@
 """Counts everything that the processes hold, and finds what grows from one census to the next."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

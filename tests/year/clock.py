@@ -1,7 +1,5 @@
 """Moves the clocks of all processes of a run together, through the library `clock.c`."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import subprocess

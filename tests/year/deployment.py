@@ -1,7 +1,5 @@
 """The processes of a run: a secure cluster, its gateways, backup, mirror and standby."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The work of one round. Each job uses new names, and leaves no key that has no TTL."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """An operator who renews the certificates when the alert fires, as the manual says."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from pathlib import Path

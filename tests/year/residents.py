@@ -1,7 +1,5 @@
 """The clients that live all year, and the ledger of the keys that they keep."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

@@ -1,7 +1,5 @@
 """The state of a run, and its steps: some work, and then a jump of the clocks."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -1,7 +1,5 @@
 """A cluster with all its services can be left alone for a year."""
 
-from __future__ import annotations
-
 import platform
 import shutil
 import subprocess

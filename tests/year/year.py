@@ -1,7 +1,5 @@
 """The course of a run: a year in three parts, the absences, and the final checks."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

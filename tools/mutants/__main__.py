@@ -1,7 +1,5 @@
 """The command line of `python -m tools.mutants`, which plants mutants and runs their tests."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

@@ -1,7 +1,5 @@
 """The catalogue's record of the test that found each mutant."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """Reads the catalogue of mutants, and plants a mutant in a copy of the sources."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tomllib

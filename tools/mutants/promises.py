@@ -1,7 +1,5 @@
 """The promises of the manual, each with a mutant that breaks it and a test that finds it."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Searches for a test that fails with a mutant planted, and passes without it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """Measures the workloads on one durable Redis, and on gateways without and with a hash tag."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The tasks that the workers run. They do nothing, so that only the queue is measured."""
 
-from __future__ import annotations
-
 import os
 
 from celery import Celery  # type: ignore[import-untyped]

@@ -1,7 +1,5 @@
 """The workloads. Each takes a Redis URL and a size, checks its results, and returns its rate."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -8,8 +8,6 @@ whose syncs take over half an election timeout, because that transfer would fail
 election each time.
 """
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import MemberId, Term
 from kvstore.cluster.raft.messages import VoteRequest
 from kvstore.cluster.raft.quorum import VoteResult, tally

@@ -4,8 +4,6 @@ A follower does not campaign while it installs a snapshot. If it won, it could n
 replicas the state that precedes its log.
 """
 
-from __future__ import annotations
-
 from kvstore.cluster.errors import AcknowledgedEntriesLost, CommittedEntriesDiffer
 from kvstore.cluster.ids import Index, MemberId, Term
 from kvstore.cluster.raft.messages import (

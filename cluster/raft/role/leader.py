@@ -8,8 +8,6 @@ read would wait for the leader's disk. A leader that is leaving the voters does 
 disk.
 """
 
-from __future__ import annotations
-
 from kvstore.cluster.errors import InvariantViolation, TooManyUncommitted
 from kvstore.cluster.ids import Index, MemberId
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange

@@ -16,8 +16,6 @@ Every change of voters uses joint consensus, even for a single voter. One proced
 trust than two, and a replacement never makes the group smaller.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from kvstore.cluster.errors import ProposalRefused

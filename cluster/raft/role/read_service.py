@@ -1,7 +1,5 @@
 """Chooses between lease reads (dissertation 6.4.1) and ReadIndex (6.4) on a leader."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from kvstore.cluster.ids import MemberId

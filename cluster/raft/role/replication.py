@@ -9,8 +9,6 @@ An idle group goes quiet after a last heartbeat. A voter that misses this heartb
 wakes the leader. A learner that misses it does no harm, because learners never campaign.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.cluster.ids import Index, MemberId, Term

@@ -8,8 +8,6 @@
 ```
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from kvstore.cluster.errors import TransferInProgress

@@ -11,8 +11,6 @@ Any role becomes FOLLOWER on seeing a higher term, and any role but LEADER does 
 the leader of its term. A non-voter always stays a FOLLOWER.
 """
 
-from __future__ import annotations
-
 from kvstore.cluster.errors import InvariantViolation
 from kvstore.cluster.ids import MemberId, Term
 from kvstore.cluster.raft.messages import (

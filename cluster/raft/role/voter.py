@@ -1,7 +1,5 @@
 """The rules for granting votes (dissertation 3.4, 3.6.1) and for protecting a live leader."""
 
-from __future__ import annotations
-
 from kvstore.cluster.raft.messages import VoteRequest, VoteResponse
 from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.raft.state import ReplicaState

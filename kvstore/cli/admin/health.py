@@ -1,7 +1,5 @@
 """The command `health`. Containers run it every few seconds, so it loads no client."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 
 from kvstore.cli.exits import ExitCode

@@ -4,8 +4,6 @@ A rotation prints its token before the cluster stores it. If another rotation ha
 caller's token by then, the printed token is invalid, and could overwrite the only valid one.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

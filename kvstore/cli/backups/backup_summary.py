@@ -1,7 +1,5 @@
 """Describes a backup file, for the output of `backup` and `restore`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 

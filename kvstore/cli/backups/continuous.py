@@ -1,7 +1,5 @@
 """Lists and checks the directory of a continuous backup. Needs, and imports, no client."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import chain
 from typing import Final

@@ -1,7 +1,5 @@
 """Runs `kvstore backup --continuous` as a service."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Chooses the state of a continuous backup, or shows the choices if it would have to guess."""
 
-from __future__ import annotations
-
 import os
 from argparse import Namespace
 from pathlib import Path

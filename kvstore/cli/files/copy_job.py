@@ -1,7 +1,5 @@
 """Implements `kvstore copy`."""
 
-from __future__ import annotations
-
 import time
 from argparse import Namespace
 from collections.abc import AsyncIterator

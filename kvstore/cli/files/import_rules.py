@@ -1,7 +1,5 @@
 """The rare rules of `kvstore import`, which end its help."""
 
-from __future__ import annotations
-
 from typing import Final
 
 IMPORT_RULES: Final = """\

@@ -1,7 +1,5 @@
 """Runs an import from Redis, or its verification, and prints the result."""
 
-from __future__ import annotations
-
 import shlex
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """The commands and times that `history` and `undo` suggest. Each must work as printed."""
 
-from __future__ import annotations
-
 import shlex
 from argparse import Namespace
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The arguments and help of `history` and `undo`. `listing` and `undoing` do the work."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 
 from kvstore.cli.options import Options

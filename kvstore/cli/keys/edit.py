@@ -1,7 +1,5 @@
 """The arguments and help of `edit`. `edit_job` does the work."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 
 from kvstore.cli.options import Options

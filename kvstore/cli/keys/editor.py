@@ -1,7 +1,5 @@
 """Lets the user change a text in an editor, through a private temporary file."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

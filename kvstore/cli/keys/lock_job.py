@@ -5,8 +5,6 @@ group of `kvstore lock`, so that it can read the terminal and is suspended toget
 command runs under a supervisor (module `lock_supervisor`). For Windows, see `lock_job_windows`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

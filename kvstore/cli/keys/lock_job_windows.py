@@ -1,7 +1,5 @@
 """The processes that `kvstore lock` runs on Windows, where a job object contains them."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import shutil

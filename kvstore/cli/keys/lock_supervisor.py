@@ -9,8 +9,6 @@ and the command's group.
 group to the guard, which kills that group if the supervisor is killed too.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import math

@@ -1,7 +1,5 @@
 """Describes the values of locks to a person, who could not read their bytes."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

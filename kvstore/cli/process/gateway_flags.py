@@ -1,7 +1,5 @@
 """The flags that `kvstore redis` and `kvstore http` share."""
 
-from __future__ import annotations
-
 import sys
 from argparse import Namespace
 from pathlib import Path

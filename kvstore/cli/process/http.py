@@ -1,7 +1,5 @@
 """`kvstore http`: its flags. `http_process` runs the gateway."""
 
-from __future__ import annotations
-
 import re
 from argparse import Namespace
 from importlib.util import find_spec

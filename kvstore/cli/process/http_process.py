@@ -1,7 +1,5 @@
 """Assembles and runs the gateway of `kvstore http`."""
 
-from __future__ import annotations
-
 import asyncio
 from argparse import Namespace
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Implements `kvstore local up --backup`, and the backup's row in `kvstore local status`."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from shlex import quote

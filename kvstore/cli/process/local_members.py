@@ -1,7 +1,5 @@
 """The commands `local add` and `local remove`, which resize a running local cluster."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 
 from kvstore.cli.options import Options

@@ -1,7 +1,5 @@
 """Lets `kvstore local start`, `stop`, `kill` and `logs` act on the backup and the gateways."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The metrics and health probes of `kvstore redis`."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Iterator, Mapping

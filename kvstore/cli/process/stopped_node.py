@@ -1,7 +1,5 @@
 """Reads the data directory of a stopped node, without changing it."""
 
-from __future__ import annotations
-
 import posixpath
 from collections import Counter
 from collections.abc import Iterator

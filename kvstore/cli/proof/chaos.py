@@ -1,7 +1,5 @@
 """`kvstore chaos`: injects faults into a real cluster under load, and checks the history."""
 
-from __future__ import annotations
-
 import secrets
 from argparse import Namespace
 from pathlib import Path

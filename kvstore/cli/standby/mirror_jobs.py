@@ -1,7 +1,5 @@
 """Implements `kvstore mirror`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The arguments and help of `mirror`, `promote` and `switchover`. The `*_jobs` do the work."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 from typing import Final
 

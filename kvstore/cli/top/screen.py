@@ -3,8 +3,6 @@
 The terminal is restored on exit, and after Ctrl-Z until `fg`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """`kvstore top`: shows a cluster's activity at intervals."""
 
-from __future__ import annotations
-
 import os
 import sys
 from argparse import Namespace

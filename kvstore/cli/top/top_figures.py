@@ -1,7 +1,5 @@
 """Computes the figures that `kvstore top` shows for one poll of a cluster. Does no I/O."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

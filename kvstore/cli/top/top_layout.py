@@ -1,7 +1,5 @@
 """Lays out the screen of `kvstore top` as lines of text that fit a terminal. Pure."""
 
-from __future__ import annotations
-
 import textwrap
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The live view of `kvstore top`: polls, draws, and handles keys."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

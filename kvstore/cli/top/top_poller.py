@@ -1,7 +1,5 @@
 """Polls a cluster for `kvstore top`, and prints the results when there is no live view."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -6,8 +6,6 @@ is lost, all partitions restart. Each stream has its own connection, so that bul
 operations do not delay each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, asynccontextmanager

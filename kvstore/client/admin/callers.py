@@ -1,7 +1,5 @@
 """Finds the programs that cause a cluster's load. Each node counts its own callers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

@@ -8,8 +8,6 @@ moment. Later writes do not count. A node judges itself by the same rule
 under load.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable

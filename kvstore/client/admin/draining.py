@@ -1,7 +1,5 @@
 """Waits for a node's drain, and reports its progress."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -3,8 +3,6 @@
 Each node tracks its own hot keys. A key that is read from several replicas is hot on several nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Sequence

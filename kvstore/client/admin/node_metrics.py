@@ -1,7 +1,5 @@
 """Fetches and parses the metrics of nodes (docs/reference/metrics.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator, Mapping

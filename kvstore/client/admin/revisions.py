@@ -1,7 +1,5 @@
 """Raises the revisions of all partitions, so that fencing tokens keep growing after a restore."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

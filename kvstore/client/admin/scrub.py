@@ -1,7 +1,5 @@
 """Runs a scrub: asks leaders to compare the replicas of their groups, and polls for results."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ A refresh of the map gives each node a second, and then asks the next. If all no
 none may respond in time, and that is when operators need the status most.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, NamedTuple
 

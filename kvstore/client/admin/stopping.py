@@ -1,7 +1,5 @@
 """Answers `kvstore node ok-to-stop`: whether the cluster keeps serving without certain nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass

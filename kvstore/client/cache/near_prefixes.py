@@ -1,7 +1,5 @@
 """The prefixes that a near cache watches: a small set that covers the keys it has read."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import takewhile

@@ -4,8 +4,6 @@ A call should take about CALL_S_TARGET. Little is then lost with a connection, a
 other callers do not wait long. Calls start small, and grow only once the path has proven fast.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -4,8 +4,6 @@ They get it as `Dispatcher.cluster`, and leave the parts behind it to this packa
 `tools/check_boundaries.py` enforces that.
 """
 
-from __future__ import annotations
-
 from asyncio import Future
 from collections.abc import Iterable, Sequence
 from itertools import compress, count, repeat

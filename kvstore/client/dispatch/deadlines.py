@@ -14,8 +14,6 @@ A bulk job, such as a scan or a restore, has no deadline as a whole. Its operati
 timeout*, which begins anew whenever the job's bytes move, however thin the link is.
 """
 
-from __future__ import annotations
-
 import math
 from asyncio import AbstractEventLoop, Future, TimerHandle
 from collections.abc import Callable, Iterator

@@ -23,8 +23,6 @@ silent node, whether in a thread or on its event loop. Hedges add at most a tent
 overloaded cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -3,8 +3,6 @@
 This module is not compiled, because mypyc has no asynchronous generators.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from asyncio import AbstractEventLoop, Timeout

@@ -3,8 +3,6 @@
 The protocols have a module of their own, which is not compiled: mypyc would turn them into traits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Generator, Iterable
 from typing import Any, Protocol
 

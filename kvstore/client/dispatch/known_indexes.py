@@ -14,8 +14,6 @@ partition evicts quickly. With more nodes than replicas, a client's first write 
 still need the read.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, TimerHandle
 from math import inf
 from typing import Final

@@ -17,8 +17,6 @@ Writes are not held back to form larger batches. Waiting until the previous entr
 delaying replication to the third node, gains under 5% even where the nodes share their cores.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

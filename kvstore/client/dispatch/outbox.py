@@ -4,8 +4,6 @@ Each partition has one queue for each kind of operation. The queues of one kind 
 limit.
 """
 
-from __future__ import annotations
-
 import math
 from asyncio import TimerHandle
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Because the levels are kept apart, plain reads pay for no other level, and one c
 slows down callers at another level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, ClassVar, Final

@@ -6,8 +6,6 @@ an index from a token, for reads or for writes, only after the partition has con
 index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -5,8 +5,6 @@ A client with tracing looks through each RPC for traced operations, but only whi
 operations pending.
 """
 
-from __future__ import annotations
-
 from asyncio import Future
 from collections.abc import Callable
 from typing import Any, Final, Protocol

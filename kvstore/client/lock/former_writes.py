@@ -5,8 +5,6 @@ takes milliseconds, unless a write is in doubt, or its partition is down. The co
 nothing while it waits, and a timeout alone could not tell this wait from a slow network.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

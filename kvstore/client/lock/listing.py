@@ -8,8 +8,6 @@ A program in another language may hold a lock with a value that lacks the mark (
 Only a queue proves that such a key is a lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import batched

@@ -1,7 +1,5 @@
 """The interface that locks and registrations need from AsyncClient."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, Sequence
 from typing import Protocol
 

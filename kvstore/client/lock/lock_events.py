@@ -1,7 +1,5 @@
 """Uses a watch to notify a client that waits for a lock when its turn has come."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

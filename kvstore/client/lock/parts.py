@@ -1,7 +1,5 @@
 """Tells a lock's own key from the keys of its queue."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from kvstore.client.lock_records import QUEUE_MARKER, is_lock_record

@@ -1,7 +1,5 @@
 """What terms and registrations have in common: they outlast outages, and end with their client."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -4,8 +4,6 @@ All rows up to the point where a partition needs its next page are sorted togeth
 faster than passing each row through a heap.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from heapq import heappop, heappush
 from operator import itemgetter

@@ -4,8 +4,6 @@ A node that holds all partitions needs far less work for that than the leaders n
 (server/replica/reads/merged_scans.py). If the node refuses, the client asks the leaders.
 """
 
-from __future__ import annotations
-
 from asyncio import Future
 from collections.abc import Callable
 from itertools import repeat

@@ -1,7 +1,5 @@
 """Reads the pages of key ranges, always from the partition that is furthest behind."""
 
-from __future__ import annotations
-
 from asyncio import Future
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable

@@ -1,7 +1,5 @@
 """The key range and direction of a scan, count or range delete."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Recognizes the keys in which a Redis gateway keeps the contents of large collections."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

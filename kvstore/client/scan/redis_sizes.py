@@ -4,8 +4,6 @@ The pages lie at the end of their database, under the collection's id. An entry 
 registry has the name of the key (docs/internals/format-collections.md).
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable

@@ -1,7 +1,5 @@
 """One partition's part of a scan: the current page and the prefetched page."""
 
-from __future__ import annotations
-
 from asyncio import Future
 from dataclasses import replace
 from typing import Final, NamedTuple, Protocol

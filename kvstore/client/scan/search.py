@@ -1,7 +1,5 @@
 """A page of keys that ends after some time if few keys match, as Redis's SCAN needs."""
 
-from __future__ import annotations
-
 from asyncio import get_running_loop
 from contextlib import aclosing
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ The next page always comes from the partition that is furthest behind. So a chil
 every partition has passed it, and only the largest complete children need to stay in memory.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Mapping
 from contextlib import aclosing

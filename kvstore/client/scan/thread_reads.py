@@ -3,8 +3,6 @@
 The protocol has a module of its own, which is not compiled: mypyc would turn it into a trait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Protocol
 

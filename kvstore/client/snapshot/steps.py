@@ -5,8 +5,6 @@ Each step begins only after all nodes have completed the previous one. The funct
 AttemptFailed, after which the next attempt needs a new snapshot id.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any, Final

@@ -5,8 +5,6 @@ node when leadership changes. So requests go straight to that node, and not thro
 queues, which follow the leaders.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Mapping, Sequence

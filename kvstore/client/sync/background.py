@@ -7,8 +7,6 @@ operating system even under gevent. Each call compares the process id, because u
 Python's hooks, and enforces its own timeout, because a callback may block the loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import selectors

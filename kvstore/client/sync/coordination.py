@@ -1,7 +1,5 @@
 """The blocking forms of registrations and of a campaign's terms."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Generator

@@ -19,8 +19,6 @@ The event loop enforces the timeouts of calls. In case the loop is blocked, for 
 program's codec or callback, a waiting thread also checks that the loop still responds.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, Future, TimerHandle
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The blocking form of a live mapping."""
 
-from __future__ import annotations
-
 from typing import Self
 
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success

@@ -1,7 +1,5 @@
 """The blocking form of a lock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Coroutine, Generator
 from contextlib import suppress

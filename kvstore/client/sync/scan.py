@@ -1,7 +1,5 @@
 """The blocking form of a scan."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice

@@ -4,8 +4,6 @@ gevent and eventlet switch between greenlets in a *hub*, their event loop. Each 
 hub, and only that thread may wake its greenlets.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import deque

@@ -3,8 +3,6 @@
 The event loop holds every open socket, so the garbage collector alone would never close one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import suppress

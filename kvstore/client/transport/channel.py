@@ -1,7 +1,5 @@
 """The `Channel` interface to one node, and its real implementation. The simulation has its own."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, Final, Protocol

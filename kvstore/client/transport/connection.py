@@ -18,8 +18,6 @@
 - Calls on a fallback route or a relayed one start `_retry_direct` every RETRY_DIRECT_S.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial

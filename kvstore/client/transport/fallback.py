@@ -13,8 +13,6 @@ that node refuses it without reading it, and the client resends it.
 Forwarding the call would need a second path for streams and permissions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from functools import partial

@@ -4,8 +4,6 @@ A forked child has none of its parent's threads, shares its sockets, and would d
 numbers. Objects that own any of these must be reset in the child.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from threading import RLock

@@ -1,7 +1,5 @@
 """Fetches the cluster map from the nodes. Concurrent callers share one refresh."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial

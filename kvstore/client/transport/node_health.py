@@ -24,8 +24,6 @@ half a timeout at most. Searching sooner, or ending the report of a silent node,
 clients of one hot node overload all the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping
 from random import Random
 from typing import Final, NamedTuple

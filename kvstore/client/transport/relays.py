@@ -1,7 +1,5 @@
 """Routes to a node through another node, the relay, for a client whose direct route is blocked."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ Only a node can say that nothing was applied. Proxies refuse calls that they hav
 is cheap, because a retry keeps its request id.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto, unique
 from random import Random

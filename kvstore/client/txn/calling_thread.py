@@ -4,8 +4,6 @@ A read of one key and a commit in one partition then use that thread's socket, a
 that needs more calls `leave`, and continues on the event loop.
 """
 
-from __future__ import annotations
-
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.key_calls import KeyDispatcher, SwitchToEventLoop
 from kvstore.net.native import thread_id

@@ -6,8 +6,6 @@ a write whose condition has failed is repeated with the stored bytes, if those d
 expected value. The node still decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any, NamedTuple

@@ -9,8 +9,6 @@ take part. A transaction leaves a queue that has stalled, because the head may i
 a transaction behind it. It also tries its luck when little of its timeout is left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from asyncio import Future

@@ -5,8 +5,6 @@ another client's update. The function's own writes through the client must cause
 read guards nothing if such a write has outdated it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final

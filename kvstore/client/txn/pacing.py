@@ -1,8 +1,6 @@
 """The pace of large transactions: a deadline that grows with their size, a window for their
 requests, and work in slices."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager

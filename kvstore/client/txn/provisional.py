@@ -9,8 +9,6 @@ That fails, and gives the revision 0, if the key was written again, if it is new
 has had other writes, or if the partition does not respond in time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from kvstore.client.txn.commit.parts import TxnPart

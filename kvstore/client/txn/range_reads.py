@@ -5,8 +5,6 @@ delete lowers the count. One summary for several pages would be wrong, because a
 a change to an earlier one. With checks, nodes need no state for open transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import starmap

@@ -3,8 +3,6 @@
 With `Codec.JSON`, `put(key, "42")` stores a string, but `Put(key, "42")` would store a number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

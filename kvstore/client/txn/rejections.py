@@ -4,8 +4,6 @@ A partition that rejects a prepare knows nothing about the transaction's reads i
 The caller may get that error only if the write failed at a moment at which all those reads held.
 """
 
-from __future__ import annotations
-
 from kvstore.client.txn.commit.parts import TxnPart, TxnParts
 from kvstore.client.txn.commit.two_phase import changed_key_error
 from kvstore.codec.change import Action, ChangeStatus, Mutation, action_of, apply_change

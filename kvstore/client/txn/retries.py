@@ -1,7 +1,5 @@
 """When to retry a transaction after a conflict. `run` and `transaction` share these rules."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The writes of a transaction until its commit, and their effect on what the transaction reads."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from kvstore.client.txn.if_value import TypedCondition

@@ -4,8 +4,6 @@ A value that reads back as another class is lost only if a union at its own plac
 The unions of other fields say nothing about it.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The changes that watches return."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from typing import Generic

@@ -9,8 +9,6 @@ keys, such as the near cache. A client has one feed for each combination of the 
 and `previous`, and `feeds_of` gives access to them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from asyncio import Future, Task, TimerHandle
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The state shared by a client's watches: change feeds, and lookups of current revisions."""
 
-from __future__ import annotations
-
 import asyncio
 from asyncio import Future
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Follows a range of keys for good: a `snapshot_and_watch` that starts over whenever it must."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing

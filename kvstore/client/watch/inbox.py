@@ -5,8 +5,6 @@ of the watch's position pass through the same queue as the changes. So the posit
 ahead of the changes that the reader has taken.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

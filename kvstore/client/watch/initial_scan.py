@@ -7,8 +7,6 @@ of those keys. So the whole scan may take longer than the cluster keeps its chan
 partition's point-in-time view expires, only the current leg ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import aclosing

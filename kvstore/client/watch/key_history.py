@@ -1,7 +1,5 @@
 """Looks up in the history whether any of some keys has changed since a read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping
 

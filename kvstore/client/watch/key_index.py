@@ -1,7 +1,5 @@
 """Merges key ranges, and finds the subscribers of a key."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 

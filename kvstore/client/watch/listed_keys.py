@@ -7,8 +7,6 @@ the current key of a running loop is also recognized by its name.
 A *reader* is the task or thread that lists or looks up keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ subscriber that is *behind*, the feed reads the partition separately until the s
 caught up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

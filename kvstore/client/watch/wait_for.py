@@ -1,7 +1,5 @@
 """Waits until a key exists, is gone or has changed."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

@@ -9,8 +9,6 @@ reads require, so an idle watch causes no cache misses. Nodes send `applied_inde
 because the stream's `through_index` lags behind open transactions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from asyncio import Future
 from collections.abc import Callable, Mapping, Sequence

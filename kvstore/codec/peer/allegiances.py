@@ -7,8 +7,6 @@ list of   u32 group | u64 member | u64 term | u64 leader | a leader's configurat
 Both directions are cached, because allegiances change only with elections and moves.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from struct import Struct, error
 from typing import Final

@@ -6,8 +6,6 @@ are addressed between members of the meta group.
 These messages are not frozen dataclasses, for the reason given in cluster/raft/messages.py.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

@@ -8,8 +8,6 @@ mark      u8 format = 2 (a command's is 3) | u8 flags: 1 = at full speed
 ```
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

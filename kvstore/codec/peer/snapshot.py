@@ -25,8 +25,6 @@ The checksum of the whole stream also covers each inventory, at the position in 
 that inventory was requested.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from struct import Struct
 from typing import Final

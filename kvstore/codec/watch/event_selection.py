@@ -1,7 +1,5 @@
 """Encodes a subset of a log entry's events, in the format of codec/watch/events.py."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 

@@ -16,8 +16,6 @@ The events of one transaction are contiguous: `events` of them, starting at inde
 is the number of writes of the whole transaction, across all partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b

@@ -13,8 +13,6 @@ the events of all later revisions. A point's time is read from the partition's c
 (server/storage/state/expiry.py).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from struct import Struct, error
 from typing import Final

@@ -5,8 +5,6 @@ few seconds, and another process takes over only after it has seen no change for
 needs no common clock. An owner that was only stalled ends when it next looks at the head.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import threading

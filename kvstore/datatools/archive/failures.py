@@ -1,7 +1,5 @@
 """Names the reason why a task of a continuous backup fails, for its log and its metrics."""
 
-from __future__ import annotations
-
 import errno
 from enum import StrEnum, unique
 from typing import Final

@@ -4,8 +4,6 @@ Without the head, nobody could tell that the oldest or newest files are missing,
 idle cluster stayed at the newest mark. A restore also works without it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass

@@ -1,7 +1,5 @@
 """Opens the store that a path or an s3:// URL names."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvstore.datatools.archive.store import DirectoryStore, Store

@@ -1,7 +1,5 @@
 """Converts between the marks of a cluster and their form in increment files."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from itertools import starmap
 from operator import sub

@@ -8,8 +8,6 @@ users.json
 ```
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Reads and verifies the files of an archive, and reports damaged ones to the timeline."""
 
-from __future__ import annotations
-
 import io
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

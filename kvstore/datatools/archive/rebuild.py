@@ -6,8 +6,6 @@ The file costs temporary disk space, but each key is written once, and `--resume
 `--replace` need no second implementation.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Each long step reports to `advance` its position in the file, and the number of records so far.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """What the mirror states in a standby's backup mean for a restore."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
 from pathlib import Path

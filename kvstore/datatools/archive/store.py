@@ -1,7 +1,5 @@
 """The operations on files that an archive needs, and their implementation for a local directory."""
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

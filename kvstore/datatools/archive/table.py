@@ -1,7 +1,5 @@
 """Compares the keys of a backup with those of a running cluster, in bounded memory."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The end of an archive, where a continuous backup adds its next files."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain

@@ -3,8 +3,6 @@
 A gateway writes such keys as soon as it has a subscriber, even before a restore or a mirror starts.
 """
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 from kvstore import AsyncClient

@@ -4,8 +4,6 @@ The original is a backup or a mirror's source, and the copy is a running cluster
 its own, because it asks who has written a key, and not whether two records are equal.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from contextlib import aclosing
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The row of a bulk write, and the keys that no bulk write copies."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, Generic, NamedTuple, TypeVar
 

@@ -5,8 +5,6 @@ gateway may have any prefix (gateways/redis/core/layout.py), so its keys are rec
 shape. A registration, or a lock that a Redis client has made, is an ordinary key with a TTL.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from enum import Enum, auto

@@ -4,8 +4,6 @@
 goes through `sweeper_keys_last`, and each of its batches through `in_steps`.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import starmap

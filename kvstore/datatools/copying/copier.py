@@ -4,8 +4,6 @@ The copy reads all keys before it writes one. So neither a lost snapshot nor a r
 would refuse leaves half a copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import batched

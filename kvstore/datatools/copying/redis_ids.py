@@ -4,8 +4,6 @@ A collection's id has the hash tag of its key, and is part of the keys of its pa
 changes that tag, so the collection gets the id that a gateway would give it there.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

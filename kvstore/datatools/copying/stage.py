@@ -1,7 +1,5 @@
 """Holds the rows of a copy, under their new keys, in a temporary file."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Iterator

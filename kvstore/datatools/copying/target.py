@@ -1,7 +1,5 @@
 """Finds every reason why a copy's target would refuse it, or be harmed by it."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 from kvstore import AsyncClient

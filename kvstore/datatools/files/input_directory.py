@@ -3,8 +3,6 @@
 pyarrow.dataset is not used, because it reads the partition `zip=007` as the number 7.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """The notation {"base64": "…"} for the cells of CSV and TSV that cannot be plain text."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from typing import Final

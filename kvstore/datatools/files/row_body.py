@@ -1,7 +1,5 @@
 """Tells the rows of CSV and TSV from repeated headers, rules and counts of rows."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from itertools import chain

@@ -3,8 +3,6 @@
 The same text means different values if psql, MySQL or a spreadsheet has written it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -3,8 +3,6 @@
 They are drawn for the eye, so a cell that may not show its value is refused.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable, Iterator

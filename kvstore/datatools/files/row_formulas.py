@@ -1,7 +1,5 @@
 """Prefixes cells with an apostrophe, so that spreadsheets do not evaluate them as formulas."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

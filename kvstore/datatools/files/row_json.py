@@ -1,7 +1,5 @@
 """Streams JSON one value at a time, so input can have any size. Numbers keep all digits."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

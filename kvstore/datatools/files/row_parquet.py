@@ -1,7 +1,5 @@
 """Reads and writes rows as Parquet, a few at a time. Needs the extra `parquet`."""
 
-from __future__ import annotations
-
 import math
 import pickle
 import shutil

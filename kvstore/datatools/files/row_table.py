@@ -1,7 +1,5 @@
 """Reads a table of text: finds its header and its rows, and names the cells."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator

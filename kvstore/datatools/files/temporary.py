@@ -1,7 +1,5 @@
 """A temporary directory that does not outlive a killed process."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Parses the URL of a Redis server. No error quotes the URL, which may contain a password."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A key is written only if the journal shows that nobody but an import has written
 only while it is as it was read. A repeated import finds the keys that an earlier one has copied.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import closing

@@ -7,8 +7,6 @@ database, as in a flush, the copies are kept too: the server may have been retir
 the only ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from functools import partial

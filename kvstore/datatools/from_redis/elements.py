@@ -5,8 +5,6 @@ sorted set a member with its score. A stream consists of entries, groups, consum
 and, last, its metadata.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ Each imported key has an entry under `PREFIX imports/DATABASE/keys/` and the has
 MessagePack array of the format's version and the fields of `Entry`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 

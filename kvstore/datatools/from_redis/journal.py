@@ -4,8 +4,6 @@ Each imported key has an entry (entry.py). The entry commits together with the k
 without its key shows a delete. It expires shortly after the key.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing

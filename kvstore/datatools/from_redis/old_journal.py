@@ -5,8 +5,6 @@ run id, and pairs of a name and a checksum. They were written before their keys,
 So an entry that comes from them proves less than others do.
 """
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from functools import partial
 

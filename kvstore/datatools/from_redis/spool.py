@@ -4,8 +4,6 @@ Redis returns members in another order than the gateway's trees have. Adding the
 would rewrite a page for almost every member. In sorted order, each page is written about once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Final

@@ -1,7 +1,5 @@
 """Counts what an import has done, and lists the keys that need the user's attention."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ see, and then renamed in one transaction. The staging key has a TTL, so that a g
 deletes the pages that an interrupted import leaves behind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Runs coroutines concurrently, so that the first failure ends all of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, Callable, Coroutine, Iterable
 from typing import Any

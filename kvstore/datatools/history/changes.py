@@ -6,8 +6,6 @@ is read from base to base, so that no row waits for longer than up to the next b
 a gap has needed a new base, the changes are the differences between the states on its two sides.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Generator, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Compares the states of keys at two marks of a continuous backup, in bounded memory."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Generator
 from typing import Final, NamedTuple

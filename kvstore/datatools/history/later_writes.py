@@ -5,8 +5,6 @@ have been put and deleted again. For such keys, this module reads the backup's l
 then the cluster's change stream, which reaches up to the commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import closing
 

@@ -10,8 +10,6 @@ other keys. Otherwise the suggestion keeps `--since`, and needs `--skip-changed`
 are already restored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple

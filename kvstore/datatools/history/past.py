@@ -4,8 +4,6 @@ An increment has whole records, so the first record of a key that such a walk me
 state at the mark where the walk began. If the walk ends without one, the key was absent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import takewhile

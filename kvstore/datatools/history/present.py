@@ -5,8 +5,6 @@ cluster's revisions. Without the cluster they wait for two marks, since a mark m
 ended just before its time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from typing import Final

@@ -3,8 +3,6 @@
 The checksums of all frames are verified, but only frames that contain the wanted bytes are decoded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from os.path import commonprefix

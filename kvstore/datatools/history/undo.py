@@ -14,8 +14,6 @@ A longer TTL is taken back only if the key's version proves that one write set b
 the TTL.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress

@@ -5,8 +5,6 @@ a good job often starts at just such a round time. An idle cluster gets no marks
 not record the interval, so a later mark may hold only good writes of the next day.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 A key may differ only because the mirror lags, so it is reread for a while before being reported.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing

@@ -4,8 +4,6 @@ A standby is read-only by default. With `--writable`, a stray write stops the mi
 mirror is copying that key at the same moment.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, closing, suppress
 

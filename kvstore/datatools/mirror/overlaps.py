@@ -4,8 +4,6 @@ Each prefix has a claim of its own (target.py). So the mirror of one prefix woul
 after the promotion of another prefix that shares its keys.
 """
 
-from __future__ import annotations
-
 import secrets
 from contextlib import aclosing
 

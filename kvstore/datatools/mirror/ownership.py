@@ -10,8 +10,6 @@ partition the highest token for that name, so the run cannot write even after th
 tests/datatools/mirror/model_commands.py has a model of this protocol: change both together.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

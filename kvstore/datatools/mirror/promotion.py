@@ -1,7 +1,5 @@
 """Turns a standby into a cluster of its own, without its source. Every step is safe to repeat."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Container
 from contextlib import aclosing, closing, suppress

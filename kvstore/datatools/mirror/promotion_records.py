@@ -9,8 +9,6 @@ failback from a copy in the wrong direction. Further fences keep what the mirror
 so that a failback neither revives a removed user nor brings along the standby's own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import math

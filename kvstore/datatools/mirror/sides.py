@@ -1,7 +1,5 @@
 """Helpers for the calls to either cluster of a mirror."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """A mirror's state, which it stores as JSON in the target cluster. Does no I/O."""
 
-from __future__ import annotations
-
 from typing import Any, Final, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, ValidationError

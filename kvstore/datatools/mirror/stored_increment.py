@@ -10,8 +10,6 @@ chunk    key: the state key, "/9", 12 digits                                    
 A key may appear in several batches, and the last one counts.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterator, Sequence
 from itertools import islice

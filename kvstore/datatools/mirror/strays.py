@@ -9,8 +9,6 @@ stray write if it has changed after the revisions `checked`, into something that
 unfinished work does not explain. A scan finds the same puts without any history, but no deletes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable, Mapping
 from contextlib import aclosing

@@ -7,8 +7,6 @@ overwrite newer data. The fence is named after the state key, and so passes the 
 a switchover leaves.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress

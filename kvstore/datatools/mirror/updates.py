@@ -1,7 +1,5 @@
 """Finds the updates that take a standby to a mark: by the mark's changes, or by comparison."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncGenerator, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Keeps the users and roles of a standby like those of its source."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

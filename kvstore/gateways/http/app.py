@@ -1,7 +1,5 @@
 """The ASGI application: checks where a request comes from, logs it in, and routes it."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

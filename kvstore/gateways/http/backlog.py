@@ -4,8 +4,6 @@ A change is kept once, however many watches hold it. Beyond the limit, the watch
 behind is dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from typing import Final

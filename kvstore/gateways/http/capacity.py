@@ -8,8 +8,6 @@ A large response that lacks memory is dropped and read again. Its size is unknow
 and small reads must not wait for slow downloads.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -5,8 +5,6 @@ a request with `Upgrade: h2c`. The gateway also matches routes itself, because S
 decodes paths as text.
 """
 
-from __future__ import annotations
-
 import asyncio
 from http import HTTPStatus
 from typing import Final

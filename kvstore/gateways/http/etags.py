@@ -4,8 +4,6 @@ A new cluster counts revisions from the start. Without the cluster's name, an ol
 a value that its holder has never seen.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """One request and its response: parameters, bodies, and the memory that they hold."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 There is no increment or append, because HTTP clients and proxies resend requests.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

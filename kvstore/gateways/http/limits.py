@@ -1,7 +1,5 @@
 """The limits of the HTTP gateway. docs/reference/limits.md lists them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 CONNECTIONS_MAX_DEFAULT: Final = 1024

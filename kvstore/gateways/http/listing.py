@@ -1,7 +1,5 @@
 """Lists keys page by page, at /v1/kv."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from typing import Any

@@ -3,8 +3,6 @@
 There is no Basic challenge, so that browsers store no login.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """The metrics and the readiness of the HTTP gateway."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvstore.gateways.http.readiness import Readiness

@@ -1,7 +1,5 @@
 """The OpenAPI document that the gateway serves at /openapi.json."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from kvstore.gateways.http import limits

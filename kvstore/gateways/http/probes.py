@@ -3,8 +3,6 @@
 Fetching the cluster map would prove nothing: a node that is cut off still hands out its map.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterable
 from typing import Any, Final

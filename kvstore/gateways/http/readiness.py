@@ -5,8 +5,6 @@ and a minority of the nodes can still serve a few partitions. The check runs in 
 that a failover does not delay the response to a probe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

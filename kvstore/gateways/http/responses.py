@@ -1,7 +1,5 @@
 """Builds responses, and gives each error the status that says whether anything was applied."""
 
-from __future__ import annotations
-
 import json
 from http import HTTPStatus
 from typing import Final

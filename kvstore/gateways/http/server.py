@@ -1,7 +1,5 @@
 """Accepts connections, drops stalled ones, and finishes running requests at the end."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -4,8 +4,6 @@ The lock of the key KEY is the key KEY.lock, whose value is the JSON in which Te
 its run. Terraform cannot renew a lock, so a lock has no TTL.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

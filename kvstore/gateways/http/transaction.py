@@ -1,7 +1,5 @@
 """Checks conditions, and then puts and deletes keys atomically, at /v1/txn."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -4,8 +4,6 @@ A download must finish with the value that it began with. If it were cut short b
 changed, programs such as wget would resume it, and join the parts of two values.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from functools import cache

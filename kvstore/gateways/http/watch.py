@@ -6,8 +6,6 @@ An id would have to be a cursor. A cursor for many partitions exceeds the header
 and a client that reconnects before its first id would miss writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from base64 import b64encode

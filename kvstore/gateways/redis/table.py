@@ -1,7 +1,5 @@
 """Lists all Redis commands that run in a transaction, by command group."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.collections.groups import COLLECTION_GROUPS

@@ -1,7 +1,5 @@
 """The order in which a tool must write the keys of Redis databases that it copies."""
 
-from __future__ import annotations
-
 from enum import IntEnum, auto
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The client's end of a connection: unary calls, and streaming calls in either direction."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from math import inf

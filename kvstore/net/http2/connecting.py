@@ -1,7 +1,5 @@
 """Connects to "host:port", at whichever of the host's addresses responds first."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

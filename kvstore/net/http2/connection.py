@@ -5,8 +5,6 @@ wait in their stream. `FlowControlledWriter.is_full` reports a backlog there or 
 writer of unbounded data must then stop until `on_writable` is called.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final, cast

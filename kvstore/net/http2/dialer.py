@@ -1,7 +1,5 @@
 """A connection to one address that is opened on demand, and reopened when it is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from functools import partial

@@ -9,8 +9,6 @@ Sessions are never resumed, because that would skip the check of certificates th
 since. A full handshake takes both ends some milliseconds, and connections are long-lived.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each status says whether a node may have read the request. If no node can have r
 status has the same trailers as a refusal by a node, so that a write can safely be retried.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final

@@ -1,7 +1,5 @@
 """Frames of HTTP/2 (RFC 9113, sections 4 and 6), as bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from enum import IntEnum, unique
 from struct import Struct

@@ -1,7 +1,5 @@
 """What a service gives the server for each of its methods."""
 
-from __future__ import annotations
-
 from asyncio import Future
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

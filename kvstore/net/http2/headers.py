@@ -10,8 +10,6 @@ of the next block (RFC 7541, 4.2). So every block that opens a request or a resp
 a one-byte size update.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Notices a peer that has vanished without closing its connection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sized
 from typing import Any, Final, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Remembers which node a name last led to, so that connections outlive an outage of DNS."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Collection
 from typing import Final

@@ -3,8 +3,6 @@
 Proxies use these names to route requests.
 """
 
-from __future__ import annotations
-
 
 def server_name(host: str) -> bytes | None:
     """Returns the TLS server name (SNI), or None for an IP address (RFC 6066, section 3)."""

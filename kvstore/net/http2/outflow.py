@@ -10,8 +10,6 @@ Each write is a system call that wakes the peer. So a server can `cork` a connec
 responses of one turn of the event loop together.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import Final

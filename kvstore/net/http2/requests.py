@@ -1,7 +1,5 @@
 """Decides from its headers whether a request is a gRPC call that this node serves."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from http import HTTPStatus
 

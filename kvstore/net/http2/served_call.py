@@ -1,7 +1,5 @@
 """The server's side of a call: receives its messages, runs its handler and sends the response."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections import deque

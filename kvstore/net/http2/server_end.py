@@ -1,7 +1,5 @@
 """What the calls on a server's connection share: the caller's identity, and backpressure."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final

@@ -10,8 +10,6 @@ While several calls are open, their responses are collected until the event loop
 have run, and share a socket write. A single call is answered at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """One HTTP/2 stream: its flow-control windows, unsent data and incoming messages."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

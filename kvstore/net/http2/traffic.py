@@ -1,7 +1,5 @@
 """Counts the bytes on all connections of this process, and the packets on one of them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

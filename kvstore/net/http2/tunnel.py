@@ -3,8 +3,6 @@
 The relay sees only bytes, so TLS, logins and pings stay between the client and the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ most batches have nothing else but rows (rows.py). The receiver recognizes such 
 bytes, and needs no protobuf for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from struct import Struct
 from typing import Final

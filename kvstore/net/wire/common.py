@@ -11,8 +11,6 @@ the time of `list()` or a loop, because protobuf ends every iteration over a fie
 exception and formatting its message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

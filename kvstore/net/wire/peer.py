@@ -3,8 +3,6 @@
 The sender and receiver are stated once per batch, and not repeated in each message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial

@@ -5,8 +5,6 @@ for which building and parsing a protobuf message costs more than Raft's own wor
 are copied once at each end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from struct import Struct, error, pack, unpack_from
 from typing import Final

@@ -5,8 +5,6 @@ implementation. The zipfian generator is that of Gray et al., "Quickly Generatin
 Synthetic Databases" (1994): a closed form that needs the generalized harmonic number ζ(N, θ) once.
 """
 
-from __future__ import annotations
-
 import math
 from random import Random
 from typing import Final, Protocol

@@ -1,7 +1,5 @@
 """The results of a load: latencies by kind of operation, throughput over time, failures."""
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

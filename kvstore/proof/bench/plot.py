@@ -1,7 +1,5 @@
 """Plots a load as SVG text: latency by percentile, and throughput over time. Does no I/O."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

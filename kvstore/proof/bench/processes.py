@@ -5,8 +5,6 @@ Each process runs this module. It reads its plan from standard input as one JSON
 or the end of its input. Errors go to standard error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -6,8 +6,6 @@ cluster kept its promises (docs/operate/chaos.md). Begin with `run.py`; `target.
 be done to a cluster.
 """
 
-from __future__ import annotations
-
 from enum import Enum, unique
 
 

@@ -1,7 +1,5 @@
 """Runs workloads on the blocking `Client`, whose calls on single keys have a path of their own."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor

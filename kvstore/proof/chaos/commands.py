@@ -1,7 +1,5 @@
 """Runs system commands (`ip`, `iptables`, `docker`) and other blocking work."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Chaos steps: each injects a fault for a while, heals it and awaits recovery."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -4,8 +4,6 @@ A run lists its `Leftovers` before it creates them, and hands the list to a watc
 may be missing or half made.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

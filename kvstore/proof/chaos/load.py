@@ -1,7 +1,5 @@
 """The chaos load: clients in this process that run workloads at a steady rate."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import Callable, Iterator, Sequence

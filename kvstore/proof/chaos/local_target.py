@@ -1,7 +1,5 @@
 """A chaos target made of new local processes and the network between them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

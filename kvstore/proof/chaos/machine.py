@@ -1,7 +1,5 @@
 """Separate clocks and disks for the nodes of a local cluster, so that faults can break them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

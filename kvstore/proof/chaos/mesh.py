@@ -1,7 +1,5 @@
 """The interface through which faults control the network between nodes and clients."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence

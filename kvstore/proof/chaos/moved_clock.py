@@ -14,8 +14,6 @@ at `rate` ppm of the machine's rate. The file is overwritten in place while node
 written state fails its checksum, and the reader then keeps the previous state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import mmap
 import os

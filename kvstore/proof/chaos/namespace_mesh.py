@@ -5,8 +5,6 @@ acknowledgements that travel in the cut direction are dropped too. So even a one
 the opposite direction after its first bytes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from threading import Lock

@@ -4,8 +4,6 @@ A cut shuts the file system down without flushing its journal, and mounts the im
 had not reached the device is lost. The device itself neither loses nor reorders writes.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

@@ -4,8 +4,6 @@ Both files grow line by line, so only operations in flight and the last writes o
 take memory.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """A workload that goes through a Redis gateway, and is judged like any other."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Final

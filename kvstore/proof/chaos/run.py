@@ -1,7 +1,5 @@
 """A whole chaos run: prepare the cluster, load it, break it, heal it, read back and clean up."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

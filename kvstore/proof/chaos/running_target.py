@@ -1,7 +1,5 @@
 """Chaos targets made of local processes, and clusters that are already running."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Decides which faults a chaos run injects, from its seed and the time that it has left."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from random import Random

@@ -5,8 +5,6 @@ the GIL stops the whole node, as it does on a slow disk. Reads that the memtable
 answer do not wait.
 """
 
-from __future__ import annotations
-
 import secrets
 import shutil
 import struct

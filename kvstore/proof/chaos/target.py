@@ -1,7 +1,5 @@
 """The interface to the cluster under test: everything that faults can do to it."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ disturb any client. Node certificates are renewed too. Meanwhile, probe users lo
 their permissions, and check each time that all nodes enforce the change.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

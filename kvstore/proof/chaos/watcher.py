@@ -1,7 +1,5 @@
 """Observes a cluster under faults: which nodes lead, and when writes succeed again."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

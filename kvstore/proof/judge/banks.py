@@ -8,8 +8,6 @@ read, minus what may have been transferred to the account by then. The bounds fr
 must overlap.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence

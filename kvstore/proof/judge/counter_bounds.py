@@ -5,8 +5,6 @@ its applied decrements. Each sum is at most what has been invoked, and at least 
 acknowledged. A read may prove that more was applied, and later reads must then include that too.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate

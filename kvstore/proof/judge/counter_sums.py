@@ -5,8 +5,6 @@ such read to the next, that must change by the sum of some that had not been app
 a subset-sum problem, so the search gives up once many of them are open.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 from typing import Final

@@ -9,8 +9,6 @@ An increment that reports the new total also counts as a read. The totals of any
 be far enough apart for both to have been applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from operator import itemgetter

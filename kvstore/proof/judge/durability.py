@@ -3,8 +3,6 @@
 The other checkers can find a lost write only if its key was read after the write had returned.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field

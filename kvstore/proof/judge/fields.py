@@ -1,7 +1,5 @@
 """Typed readers for the fields of JSON objects. Each raises ValueError naming a bad field."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum

@@ -1,7 +1,5 @@
 """Findings: violated guarantees, and the operations that prove them, formatted as text."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -4,8 +4,6 @@ A history says nothing of how operations were carried out, so histories of any s
 simulated, can be judged.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace

@@ -8,8 +8,6 @@ out of time. Among the registers that fail, those with the smallest histories ge
 explanation. All other checks are fast.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace

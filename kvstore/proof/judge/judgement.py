@@ -1,7 +1,5 @@
 """The judgement of a history, and its JSON form for `--output json` and chaos verdicts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, unique
 from typing import Final

@@ -18,8 +18,6 @@ The findings are:
 - **Out of order**: an append placed before one that had ended earlier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from kvstore.codec.text import to_cell

@@ -1,7 +1,5 @@
 """An operation in a history: one request of a client, and its response."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, unique

@@ -1,7 +1,5 @@
 """Checks the revisions in responses (receipts): they never go back, and match the values read."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The revisions of partitions over time, as far as linearizable responses reveal them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from itertools import accumulate

@@ -7,8 +7,6 @@ check these reads. Errors that no `get` can express, such as a duplicate key or 
 prefix, are detected here.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate

@@ -5,8 +5,6 @@ precedes an opposite one, an add or a remove took effect in between. Each write 
 once, also if its outcome is unknown. So a write that was read cannot be undone or repeated.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -16,8 +16,6 @@ Whether an element must be present or absent changes at only a few moments. Read
 order of invocation, so the work is proportional to what was written and read.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Sequence

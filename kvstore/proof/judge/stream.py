@@ -1,7 +1,5 @@
 """The changes that a watcher received, as recorded in histories."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum, unique

@@ -9,8 +9,6 @@ requirement can be met by a separate matching, then a single matching meets both
 Dulmage, "Some generalizations of the problem of distinct representatives", 1958).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from heapq import heappop, heappush

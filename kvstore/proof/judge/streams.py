@@ -12,8 +12,6 @@ a client learned of its own write, all other streams must deliver there too.
 5. **Nothing lost, nothing made up.** Changes and writes match one to one (`streamed_writes.py`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass, replace

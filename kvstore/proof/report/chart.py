@@ -1,7 +1,5 @@
 """Building blocks of charts: a shared time axis, and stacked panels of areas, lines and bars."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

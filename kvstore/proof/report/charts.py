@@ -1,7 +1,5 @@
 """The chart of a run: faults, throughput, latency, errors, leaders and nodes on one time axis."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

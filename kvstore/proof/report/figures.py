@@ -1,7 +1,5 @@
 """Computes the statistics of a chaos run: time series, latency, recovery times and errors."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Sequence

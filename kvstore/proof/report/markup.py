@@ -1,7 +1,5 @@
 """HTML and SVG as text: escaped elements, tables, and readable numbers."""
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The top of the page: the verdict, the key figures, and the counterexamples."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

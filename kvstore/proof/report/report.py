@@ -1,7 +1,5 @@
 """Checks a chaos run's history, and writes its HTML report and its JSON verdict."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 from pathlib import Path

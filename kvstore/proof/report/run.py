@@ -4,8 +4,6 @@
 The history beside them is read by `kvstore.proof.judge.history`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path

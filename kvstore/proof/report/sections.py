@@ -4,8 +4,6 @@ These are the timeline, the service during faults, the recovery times, the guara
 checked, the errors, and the command that repeats the run.
 """
 
-from __future__ import annotations
-
 import shlex
 from typing import Final
 

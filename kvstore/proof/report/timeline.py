@@ -4,8 +4,6 @@ Time is in order but not to scale: all starts and ends are far enough apart to b
 each bar has space for its label.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

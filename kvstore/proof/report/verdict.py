@@ -11,8 +11,6 @@ no wrong response. So the first row that applies decides:
 | fine | none of these |
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import takewhile
 from typing import Final

@@ -1,7 +1,5 @@
 """Runs many seeds in several processes and sums up their reports."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field

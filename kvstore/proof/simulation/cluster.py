@@ -1,7 +1,5 @@
 """A simulated cluster: nodes, clients and the network between them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

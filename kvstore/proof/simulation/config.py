@@ -1,7 +1,5 @@
 """The configuration of a run, drawn from its seed: cluster, settings, network and load."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto, unique

@@ -1,7 +1,5 @@
 """The fingerprint of a partition's state: replicas that applied the same log have the same one."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -4,8 +4,6 @@ A client moves large values throughout the phase, and at most one node has a las
 prober of `kvstore chaos` meanwhile writes and reads a key of every partition.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from itertools import permutations

@@ -6,8 +6,6 @@ aborts early. The constants that define these limits must not be `Final`, becaus
 modules would then ignore the new values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random

@@ -1,7 +1,5 @@
 """Checks that every merged scan sees all entries that were committed when the scan arrived."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from kvstore.cluster.ids import META_GROUP, partition_of

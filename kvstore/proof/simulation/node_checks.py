@@ -1,7 +1,5 @@
 """Checks that a node exits, steps down or leaves a read waiting only if a fault explains it."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
 from functools import partial

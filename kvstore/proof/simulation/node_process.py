@@ -1,7 +1,5 @@
 """The process of a simulated node."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.cluster.errors import LAST_COPY

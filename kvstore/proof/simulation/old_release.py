@@ -4,8 +4,6 @@ An emulated node announces the feature level of its release. The run fails if th
 anything that its release could not read. `make test-upgrade` tests the actual release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvstore.cluster.ids import META_GROUP

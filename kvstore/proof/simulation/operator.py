@@ -1,7 +1,5 @@
 """The operator of a simulated cluster, who drains and removes nodes as the CLI does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

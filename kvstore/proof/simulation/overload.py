@@ -1,7 +1,5 @@
 """Overloads a simulated cluster while its workloads and other faults go on."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -5,8 +5,6 @@
 `service.py` is the check that both commands make while a fault lasts.
 """
 
-from __future__ import annotations
-
 import logging
 from importlib import import_module
 from pkgutil import iter_modules

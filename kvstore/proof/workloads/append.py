@@ -1,7 +1,5 @@
 """A workload that appends unique elements to lists, so that each read shows their order."""
 
-from __future__ import annotations
-
 from random import Random
 
 from kvstore.proof.judge.operation import SEPARATOR, OpKind

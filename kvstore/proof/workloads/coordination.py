@@ -9,8 +9,6 @@ for two TTLs, a working leader and both registrations must have been seen. An el
 probes never succeed for that long checks nothing, and says so in the journal.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, suppress
 from random import Random

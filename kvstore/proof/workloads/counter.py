@@ -1,7 +1,5 @@
 """Counters: each increment must be applied exactly once."""
 
-from __future__ import annotations
-
 from random import Random
 
 from kvstore.proof.judge.operation import OpKind

@@ -6,8 +6,6 @@ returned before the start of the write plus the TTL must find the key. Slow node
 and elections only delay an expiry or the read's return, and cannot cause a false alarm.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final

@@ -5,8 +5,6 @@ violation, unless its TTL overlaps a `clock` fault. Late expiries are allowed, b
 election extends TTLs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Final

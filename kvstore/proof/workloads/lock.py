@@ -6,8 +6,6 @@ so the history records it as a compare-and-set (`cas`). Some holders lose the lo
 which must then be refused if the lock has had a later holder.
 """
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Final

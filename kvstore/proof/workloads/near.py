@@ -1,7 +1,5 @@
 """A few keys that are read often, so that a client's near cache serves most reads."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Final

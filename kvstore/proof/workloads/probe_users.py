@@ -6,8 +6,6 @@ within `PROPAGATION_S` after it was acknowledged. Like workload sessions, probe 
 a real or a simulated clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

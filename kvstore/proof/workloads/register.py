@@ -1,7 +1,5 @@
 """Registers: gets, puts, compare-and-sets and deletes, which must be linearizable."""
 
-from __future__ import annotations
-
 from random import Random
 
 from kvstore import Consistency

@@ -1,7 +1,5 @@
 """Revisions: a conditional write succeeds only if nobody has written since the client's read."""
 
-from __future__ import annotations
-
 from random import Random
 
 from kvstore import Consistency

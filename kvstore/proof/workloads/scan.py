@@ -3,8 +3,6 @@
 A scan must read each individual key linearizably.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

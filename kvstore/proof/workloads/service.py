@@ -1,7 +1,5 @@
 """Checks that a cluster serves every key while a fault lasts that spares a majority."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A session works with any clock: that of a real machine, or the virtual time of a simulation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence

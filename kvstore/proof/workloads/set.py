@@ -1,7 +1,5 @@
 """Sets: each element is its own key, in any partition, and a scan lists the members."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

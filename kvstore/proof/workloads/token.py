@@ -3,8 +3,6 @@
 A forged token claims an index that nobody can have seen, and must be refused.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The commit log's interface: opening with crash recovery, appending, reading and releasing."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

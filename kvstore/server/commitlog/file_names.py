@@ -1,7 +1,5 @@
 """Builds and parses the names of segment files and spare files, without I/O."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _SEGMENT_SUFFIX: Final = ".segment"

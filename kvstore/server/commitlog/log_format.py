@@ -4,8 +4,6 @@ I/O.
 All numbers are little-endian; all checksums are CRC-32C (Castagnoli).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from struct import Struct

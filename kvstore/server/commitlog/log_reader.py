@@ -8,8 +8,6 @@ In a recycled file, stale bytes follow the last batch. They are never mistaken f
 their frames have a different checksum seed and, in any case, lower batch numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from struct import Struct

@@ -6,8 +6,6 @@ and synced before that file gets the segment's name. Damage at the start of a se
 therefore never the result of a torn write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass

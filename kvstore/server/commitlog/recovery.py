@@ -1,8 +1,6 @@
 """Reads the whole log at startup: finds its segments, replays their records, and locates its
 end."""
 
-from __future__ import annotations
-
 import posixpath
 from contextlib import closing
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A bounded cache of segment files that are open for reading."""
 
-from __future__ import annotations
-
 import posixpath
 from collections import OrderedDict
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ reusing it for a later segment is cheap. A reused file keeps old records until t
 overwritten, so all files are retired from time to time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import posixpath
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ Used to examine the files of a stopped node. Startup uses recovery.py instead, w
 a log with anything that is reported as damage here.
 """
 
-from __future__ import annotations
-
 import posixpath
 from dataclasses import dataclass, field
 from enum import StrEnum, unique

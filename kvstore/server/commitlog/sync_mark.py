@@ -13,8 +13,6 @@ log alone cannot make for its last batch. A missing or damaged mark proves nothi
 recreated.
 """
 
-from __future__ import annotations
-
 import posixpath
 from contextlib import closing
 from struct import Struct

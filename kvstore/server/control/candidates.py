@@ -1,7 +1,5 @@
 """Finds the voters that could take over a group from its leader (cluster/fitness/successors.py)."""
 
-from __future__ import annotations
-
 from kvstore.cluster.fitness.bad_links import is_gathered_on
 from kvstore.cluster.fitness.successors import GroupView, VoterView, electable
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, replica_of

@@ -42,8 +42,6 @@ With a fixed bound on the log that is kept for a snapshot, a large partition und
 would never catch up. Without a bound, a slow receiver could fill the leader's disk.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ election, because it requests no votes before its own vote is persisted. Free sp
 the log thread, so that a hung disk does not block the event loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

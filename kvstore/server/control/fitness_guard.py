@@ -4,8 +4,6 @@ The node transfers leadership to fit voters, and tells its peers not to transfer
 decisions are in cluster/fitness/.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from math import inf

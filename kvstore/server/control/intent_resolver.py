@@ -12,8 +12,6 @@ Clients do all this themselves right after a commit, so there is usually nothing
 A node applies one piece of a large transaction at a time, so that other writes run in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

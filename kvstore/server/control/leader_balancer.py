@@ -4,8 +4,6 @@ The cluster map names each partition's preferred leader, the node that *should* 
 decides which node does, but preferred leaders campaign first after a start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Final

@@ -9,8 +9,6 @@
 | stuck | a voter sends heartbeats, but stores none of the committed entries that it lacks |
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Final
 

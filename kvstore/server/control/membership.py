@@ -4,8 +4,6 @@ cluster/partition/membership_changes.py decides each membership change. If the c
 because another change is in progress or a learner is not ready, a later tick retries it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final
 

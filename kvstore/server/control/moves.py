@@ -10,8 +10,6 @@ from the meta group, and acts on the map only after this node has applied that i
 the conditions for ending a move follow from invariant M1 in docs/internals/protocols.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

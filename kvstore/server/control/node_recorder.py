@@ -4,8 +4,6 @@ The map gets each node's address and the random id of its data (incarnation), an
 level once all nodes support it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

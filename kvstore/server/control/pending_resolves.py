@@ -4,8 +4,6 @@ The leader then asks for each outcome once and proposes each resolve once, howev
 commits, and the resolves of many transactions share a log entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

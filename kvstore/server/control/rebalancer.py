@@ -5,8 +5,6 @@ collects the planner's input, and proposes the planner's commands, which change 
 Each Raft group then changes its own membership to match the map (membership.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final, Protocol

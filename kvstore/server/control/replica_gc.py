@@ -18,8 +18,6 @@ cancelled when its target node is down, and usually starts again when that node 
 In this module, "epoch" always means a member epoch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

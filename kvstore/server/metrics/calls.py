@@ -1,7 +1,5 @@
 """The RPCs that return a node's metrics, hot keys and callers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.errors import InvalidArgument

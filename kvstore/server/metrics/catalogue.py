@@ -4,8 +4,6 @@ Names follow https://prometheus.io/docs/practices/naming/: they end in a base un
 `_total`. Each row has a function that reads its values, and that runs only on a scrape.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ The port is open from the start of the process, even while the node recovers or 
 cluster.
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The definition of a metric family."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """The HTTP port of `--metrics-listen`, for nodes and long-running commands."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Reads the standard `process_*` metrics."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Final

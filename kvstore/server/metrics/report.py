@@ -1,7 +1,5 @@
 """Renders all metrics of a node in short slices, so that Raft work can run in between."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import chain
 from typing import Final

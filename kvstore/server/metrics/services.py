@@ -3,8 +3,6 @@
 Each field is a metric. After a change, run `make docs` to regenerate docs/reference/metrics.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, ClassVar, NamedTuple

@@ -1,7 +1,5 @@
 """The parts of a node from which a scrape reads its metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Reads the metrics on the failures that the Raft groups led by a node would survive."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, NodeId, replica_of

@@ -1,7 +1,5 @@
 """Watches a running node's certificate files for renewals, defects and expiry."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

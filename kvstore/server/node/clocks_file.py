@@ -1,7 +1,5 @@
 """The file `clocks` (docs/internals/format-data-directory.md), by which TTLs outlast a restart."""
 
-from __future__ import annotations
-
 import posixpath
 from contextlib import suppress
 from typing import Final

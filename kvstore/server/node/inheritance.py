@@ -12,8 +12,6 @@ A node outside loopback that neither gets nor inherits `--auth on` refuses to st
 settings allow anonymous callers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress

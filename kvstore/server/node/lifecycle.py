@@ -1,7 +1,5 @@
 """Starts a node, and decides what follows when it cannot start or continue."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.cluster.errors import CommittedEntriesDiffer

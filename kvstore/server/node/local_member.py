@@ -4,8 +4,6 @@ The data id (incarnation) is random, and changes when the data are lost. All thr
 data directory. The settings decide only until the cluster is founded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass

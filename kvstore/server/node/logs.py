@@ -1,7 +1,5 @@
 """Configures a node's log: one line per event, on standard error."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Finds a node's own addresses: the one to advertise when it joins, and the one to call itself."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Tracks the other nodes: their addresses, the ids of their data, and the links to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """Checks that the operating system can run nodes. Clients also run on Windows."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 from kvstore.errors import ConfigurationError

@@ -1,7 +1,5 @@
 """Derives the configuration of a node's parts, and the first cluster map, from its settings."""
 
-from __future__ import annotations
-
 import math
 import uuid
 from collections.abc import Mapping

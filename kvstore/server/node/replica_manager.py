@@ -8,8 +8,6 @@ After a restart, the map may be older than a group's state on disk. The disk the
 until the meta group has caught up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from kvstore.cluster.ids import (

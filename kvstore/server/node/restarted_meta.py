@@ -1,7 +1,5 @@
 """The users and roles that a node enforces after a restart."""
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.security.access import Access

@@ -1,7 +1,5 @@
 """Builds the gRPC services of a node, and the internal clients and planner that they use."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Final

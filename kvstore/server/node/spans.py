@@ -4,8 +4,6 @@ OpenTelemetry is an optional dependency. It reads its own OTEL_* variables and e
 thread, so an unreachable collector costs the node nothing but the spans.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -4,8 +4,6 @@ A starting node checks its engine read-only first, because RocksDB deletes the t
 MANIFEST does not name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import posixpath

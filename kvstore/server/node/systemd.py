@@ -1,7 +1,5 @@
 """Reports a node's state to systemd, for units with `Type=notify` (see sd_notify(3))."""
 
-from __future__ import annotations
-
 import socket
 from typing import Final
 

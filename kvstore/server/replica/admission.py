@@ -12,8 +12,6 @@ A response before the deadline tells the caller whether its write may have been 
 timeout could not.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -26,8 +26,6 @@ all logs together exceed the budget. So one busy partition among a thousand can 
 replica's backlog is measured in seconds, because entries differ a millionfold in size.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -8,8 +8,6 @@ The limit on uncommitted bulk writes is what the node has recently committed in 
 This window is shared by all groups, as the node's link is.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

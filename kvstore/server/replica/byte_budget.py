@@ -5,8 +5,6 @@ budget is spent, and a later turn continues it. The budget counts bytes, not tim
 simulation replay a run exactly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

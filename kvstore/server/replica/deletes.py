@@ -1,7 +1,5 @@
 """Recognizes commands that free space, which a node accepts even when short of disk space."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from kvstore.codec.change import ACTIONS, Action, decode_change

@@ -11,8 +11,6 @@ a read or a write depends on an expired key, that key's expiry is logged first. 
 valid on every replica, whatever its clock says and whether or not it hides expired keys.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Container, Sequence

@@ -10,8 +10,6 @@ The leader does the same for piggybacked resolves, if a TTL may be involved. A c
 removes expired keys only at its start, when the resolves have not yet unlocked them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -9,8 +9,6 @@ contain a value after one to two idle hours. A later retry then gets OutcomeUnkn
 themselves stay, because dropping them would cost every new client a round trip.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Final

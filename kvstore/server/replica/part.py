@@ -1,7 +1,5 @@
 """The base class for the parts of a host."""
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import GroupId
 
 

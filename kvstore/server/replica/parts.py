@@ -1,7 +1,5 @@
 """Builds the parts of a host, and connects them with each other and with its main loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random

@@ -5,8 +5,6 @@ is applied, so a plain put that follows in the log must create the key anew. Any
 removes such a key by itself (storage/apply/changes.py).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Iterable
 from typing import Final

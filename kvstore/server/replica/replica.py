@@ -5,8 +5,6 @@ entry applied at its index has the proposal's term, and a different entry there 
 not applied. Only a proposal that stays undecided for an election timeout has an unknown outcome.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final

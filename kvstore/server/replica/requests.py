@@ -1,7 +1,5 @@
 """Client requests to one partition, as they pass through the host, and their responses."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import IntEnum, unique
 from typing import Final, Protocol

@@ -22,8 +22,6 @@ Ranking large transactions by their size in each partition, instead of reserving
 let two of them yield to each other forever.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final

@@ -12,8 +12,6 @@ amount of work, not with the number of groups. Applying and reading each have a 
 (byte_budget.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final

@@ -16,8 +16,6 @@ The meta group is exempt while the node only lacks space: its entries and snapsh
 node that misses them goes on accepting revoked tokens.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, unique
 
 from kvstore.cluster.errors import NO_INODES, SHORT_OF_SPACE, TAKES_NO_WRITES

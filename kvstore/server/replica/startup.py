@@ -1,7 +1,5 @@
 """At startup, rebuilds each group's log from the commit log, and creates the replicas."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 from typing import Final

@@ -7,8 +7,6 @@ Spans are built after each stage from timestamps that the node takes anyway. Any
 traced is dropped and counted; tracing never blocks a request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Protocol
 

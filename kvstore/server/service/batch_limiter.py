@@ -4,8 +4,6 @@ All reads and writes of keys reach a replica in such calls, also those that a no
 plain gRPC caller. The status, health checks and requests for tickets never wait here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

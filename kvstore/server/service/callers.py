@@ -4,8 +4,6 @@ A call counts on the node that the caller has sent it to. So the batches in whic
 plain calls count for nobody.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ has a partition that works. Otherwise an outage of some partitions would take ev
 its load balancer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from typing import Final

@@ -7,8 +7,6 @@ Varghese, 2002), which raises only counters below the new weight, removes most o
 heaviest keys are also stored by name.
 """
 
-from __future__ import annotations
-
 from array import array
 from typing import Final
 

@@ -4,8 +4,6 @@ A leader that was paused or cut off may have been replaced, and has stale state 
 A service therefore confirms the leadership before it reports a group's state.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -9,8 +9,6 @@ n is the *stride*. It is STRIDE_MAX under heavy load, and smaller under light lo
 Rates and hot keys cover a recent period of between WINDOW_S and twice WINDOW_S seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum, unique
 from random import Random

@@ -1,7 +1,5 @@
 """The node state that RPC handlers may use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Tells clients this node's delay, and queues their requests for tickets (cluster/overload.py)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

@@ -1,7 +1,5 @@
 """Forwards connections to other nodes, for clients whose own route to such a node is blocked."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -5,8 +5,6 @@ request is first skimmed: its fields are counted and measured, and skimming stop
 that it exceeds. docs/reference/limits.md lists all limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cache

@@ -4,8 +4,6 @@ One server serves all clients. Other gRPC clients get streams, reflection, healt
 from the same code as our own. A second server for them would need its own routing and limits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -1,7 +1,5 @@
 """The commands against three real nodes."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

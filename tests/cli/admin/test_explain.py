@@ -1,7 +1,5 @@
 """The output of `kvstore explain` for various cluster states."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import replace

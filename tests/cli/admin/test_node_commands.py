@@ -1,7 +1,5 @@
 """Nodes are listed, drained and removed by the commands that an operator types."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

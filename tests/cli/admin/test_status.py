@@ -1,7 +1,5 @@
 """`kvstore status` on a terminal and in scripts, and `status --check`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

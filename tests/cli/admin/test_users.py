@@ -1,7 +1,5 @@
 """`kvstore user` and `kvstore role` on a cluster without authentication, as before --auth on."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """backup and restore with real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

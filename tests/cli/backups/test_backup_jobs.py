@@ -1,7 +1,5 @@
 """Backup and restore between clusters of different shapes, over real connections to fake nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """`kvstore restore --check` on compressed and piped backups."""
 
-from __future__ import annotations
-
 import gzip
 import lzma
 import os

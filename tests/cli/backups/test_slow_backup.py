@@ -1,7 +1,5 @@
 """A key of a slow backup expires when it would have expired in its cluster."""
 
-from __future__ import annotations
-
 import io
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

@@ -4,8 +4,6 @@ The tests of this folder derive their cases from these lines and from the parser
 are filled in by `Site`.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvstore.cli.commands import find_command, subcommands

@@ -1,7 +1,5 @@
 """Real clusters and files, on which the scenarios run in this process."""
 
-from __future__ import annotations
-
 import io
 import shlex
 import sys

@@ -1,8 +1,6 @@
 """Every option of every command has an effect or is reported, and every exit code says what was
 applied. The cases come from the parser, so a new command or option is tested at once."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from argparse import Action, Namespace

@@ -1,7 +1,5 @@
 """Two clusters of one node each, for the tests of `copy` and `edit`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

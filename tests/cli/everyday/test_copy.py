@@ -1,7 +1,5 @@
 """`kvstore copy` copies one moment, or refuses and changes nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """`kvstore edit` stores exactly what the user has changed, and never loses it."""
 
-from __future__ import annotations
-
 import tempfile
 
 import pytest

@@ -1,7 +1,5 @@
 """Writes files, and returns what an import makes of them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

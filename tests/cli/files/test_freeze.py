@@ -1,7 +1,5 @@
 """An import outlasts a freeze of the cluster, but does not wait long for an absent cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """No file makes an import or an export take unbounded time or memory, or end in a traceback."""
 
-from __future__ import annotations
-
 import io
 import json
 import lzma

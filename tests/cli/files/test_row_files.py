@@ -1,7 +1,5 @@
 """Import and export files: encodings, pipes and other non-files, and replacing existing files."""
 
-from __future__ import annotations
-
 import gzip
 import lzma
 import os

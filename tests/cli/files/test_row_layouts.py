@@ -1,7 +1,5 @@
 """Files with custom fields, as spreadsheets, databases and people save them."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from pathlib import Path

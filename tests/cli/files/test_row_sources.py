@@ -1,7 +1,5 @@
 """Files of other programs: dumps, TSV without quoting, long numbers, and cells for spreadsheets."""
 
-from __future__ import annotations
-
 import csv
 import json
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """A real Redis, a real node with a running gateway, and the command that connects them."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A real Redis server, and the contents of a server or gateway in a form that can be compared."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

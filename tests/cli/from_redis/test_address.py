@@ -1,7 +1,5 @@
 """URLs and options of an import from Redis. No error shows a password."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cli.files import transfer

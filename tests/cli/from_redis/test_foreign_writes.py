@@ -1,7 +1,5 @@
 """An import overwrites only what an import wrote."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`kvstore import redis://…`, from a real Redis into a real node with a running gateway."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import ssl

@@ -1,7 +1,5 @@
 """An import says what it could not learn from the server, and why."""
 
-from __future__ import annotations
-
 import socket
 import time
 from contextlib import suppress

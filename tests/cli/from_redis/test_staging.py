@@ -1,7 +1,5 @@
 """The import of one large collection across the TTL of its staging key, on a moved clock."""
 
-from __future__ import annotations
-
 from contextlib import aclosing, closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Conditional writes, increments, appends and TTLs on the command line."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """`kvstore lock` runs a command under a lock, and stops the command if the lock is lost."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

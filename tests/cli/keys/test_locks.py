@@ -1,7 +1,5 @@
 """What `locks`, `explain`, `scan`, `get`, `export` and `import` make of locks."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

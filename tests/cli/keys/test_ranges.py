@@ -1,7 +1,5 @@
 """Scans in reverse and by cursor, count and delete-range against three real nodes."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """--receipt shows which node served a command; consistency levels of multi-key gets and scans."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a scan prints, also to a reader that pauses."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """`kvstore exists`, and `kvstore delete` with several keys."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

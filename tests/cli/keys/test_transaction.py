@@ -1,7 +1,5 @@
 """`kvstore txn`: atomic transactions on the command line and in the shell."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

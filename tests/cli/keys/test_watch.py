@@ -1,7 +1,5 @@
 """`kvstore watch` as people and scripts use it: interactively, in pipes, and interrupted."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

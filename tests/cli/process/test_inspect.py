@@ -1,7 +1,5 @@
 """`kvstore inspect` reads the data directory of a stopped node, intact or corrupt, read-only."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The exit code of `kvstore bench`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from itertools import count

@@ -1,7 +1,5 @@
 """`kvstore chaos` finds a place for its report, also in a container."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from argparse import Namespace

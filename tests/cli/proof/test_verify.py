@@ -1,7 +1,5 @@
 """verify: exit codes, output, and where histories come from."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import lzma

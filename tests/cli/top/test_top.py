@@ -1,7 +1,5 @@
 """`kvstore top` as people and scripts use it: at a terminal, and in pipes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

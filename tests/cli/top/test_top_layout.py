@@ -1,7 +1,5 @@
 """The screen layout of `kvstore top`, for terminals of all sizes and keys of all kinds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

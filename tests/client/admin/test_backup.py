@@ -1,7 +1,5 @@
 """The backup of a partition is complete and consistent, or else it restarts or fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

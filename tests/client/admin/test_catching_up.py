@@ -1,7 +1,5 @@
 """`kvstore status --wait` returns only when a rolling restart may stop the next node."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kvstore.client.admin import catching_up

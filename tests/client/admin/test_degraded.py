@@ -1,7 +1,5 @@
 """The status tells a late node from a dead one, and names the links that degrade a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The dashboard's headline summarizes the cluster's health for someone new to it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Finding hot keys and hot partitions, and the advice on them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, cast
 

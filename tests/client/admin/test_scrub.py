@@ -1,7 +1,5 @@
 """Which scrub result the client accepts as the result of its request."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """What the status concludes from the nodes that do not respond."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """The near cache: which reads it serves, and that none is staler than its level allows."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

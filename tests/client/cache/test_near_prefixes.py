@@ -1,7 +1,5 @@
 """The set of prefixes that covers the keys which a near cache watches."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Reads by consistency level: their routing, their receipts, and session tokens."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

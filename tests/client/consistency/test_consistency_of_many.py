@@ -1,7 +1,5 @@
 """Consistency levels of `get_many` and scans: which replicas serve them, with which bounds."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

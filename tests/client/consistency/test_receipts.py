@@ -1,7 +1,5 @@
 """Receipts, which tell a caller which node served an operation, and from which state."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

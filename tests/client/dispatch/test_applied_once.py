@@ -1,7 +1,5 @@
 """Under any faults, an acknowledged write is applied once, and any other at most once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Programs that keep their event loop busy for longer than a call may take."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """Each denied caller of a section gets the reason for its own operation."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvstore import AsyncClient

@@ -1,7 +1,5 @@
 """Exactly-once writes: how the client retries after each kind of failure, and what it reports."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import chain, cycle

@@ -1,7 +1,5 @@
 """An operation that cannot be accepted fails alone, whoever shares its section or its call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """A call without a response is sent again beside the first, within a budget. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

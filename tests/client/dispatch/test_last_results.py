@@ -1,7 +1,5 @@
 """A client that is closed leaves no large results, and so no deleted values, in its sessions."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import AsyncClient, Client

@@ -1,7 +1,5 @@
 """Many keys in one call."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import pickle

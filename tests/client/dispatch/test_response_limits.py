@@ -1,7 +1,5 @@
 """Results that do not fit in a response: the rest is requested again, and writes apply once."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

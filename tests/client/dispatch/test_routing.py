@@ -1,7 +1,5 @@
 """Finding the cluster, its leaders and its map, and following them."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

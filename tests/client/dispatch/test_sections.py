@@ -1,7 +1,5 @@
 """Basic operations and their batching when nothing fails, and the client's argument checks."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import threading

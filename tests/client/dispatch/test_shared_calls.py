@@ -1,7 +1,5 @@
 """Operations that share a call do not affect each other's outcome."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

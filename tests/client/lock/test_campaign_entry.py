@@ -1,7 +1,5 @@
 """The block of a campaign runs only on a leader, and a failed entry leaves nothing behind."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count

@@ -1,7 +1,5 @@
 """Registrations, campaigns and the holders of locks, in both clients."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """The queue of a lock: waiters are served in order, and woken by the change stream."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

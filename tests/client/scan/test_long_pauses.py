@@ -1,7 +1,5 @@
 """A consistent scan across its limit on pauses, on a moved clock."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """Scans over all partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Reverse scans, cursors and consistent scans; `count` and `delete_range`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Blocking calls: a lone thread uses its own socket, with the same results as the event loop."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import threading

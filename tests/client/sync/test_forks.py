@@ -1,7 +1,5 @@
 """Programs that fork after using a client: what the parent and the child can still use."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """The event loop of `Client` serves threads, and waits for those that soon call again."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Ctrl-C may interrupt a Client at any step of any call. The client keeps working."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """The synchronous `Client`, which offers the operations of `AsyncClient` to threads."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import os

@@ -1,7 +1,5 @@
 """When the client tries again: each backoff grows, has a cap, and starts anew after a success."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 from random import Random

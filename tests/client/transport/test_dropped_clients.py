@@ -1,7 +1,5 @@
 """A client that its program drops without closing it gives up its connections."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

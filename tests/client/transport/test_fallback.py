@@ -3,8 +3,6 @@
 The tests run in virtual time, on a fake network that maps each address to nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Coroutine, Sequence

@@ -1,7 +1,5 @@
 """A firewall between client and nodes forgets connections and silently drops their packets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Tunnels through real nodes with TLS and users. The client's route to one node leads nowhere."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

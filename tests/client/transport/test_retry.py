@@ -1,7 +1,5 @@
 """Every way in which a call can fail or be lost, whether it is retried, and the resulting error."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable

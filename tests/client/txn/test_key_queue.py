@@ -1,7 +1,5 @@
 """Transactions of one client that contend for the same keys make their attempts in turn."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

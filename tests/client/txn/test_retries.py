@@ -1,7 +1,5 @@
 """A transaction gives up after a conflict rather than begin an attempt that would time out."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

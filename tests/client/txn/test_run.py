@@ -1,7 +1,5 @@
 """`run` and `begin`: when a transaction is retried, and how it ends."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

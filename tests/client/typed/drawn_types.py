@@ -1,7 +1,5 @@
 """Draws types for `Codec.of`, and values of those types, from a seed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import field, make_dataclass
 from datetime import UTC, datetime, timedelta, timezone

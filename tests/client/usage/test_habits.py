@@ -1,7 +1,5 @@
 """A method of etcd's or FoundationDB's client gets an error that names our call."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import AsyncClient, Client

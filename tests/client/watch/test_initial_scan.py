@@ -1,7 +1,5 @@
 """`snapshot_and_watch`: all existing keys, and then every change, without a gap."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Callable

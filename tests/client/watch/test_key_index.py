@@ -1,7 +1,5 @@
 """Merging key ranges into a few, and looking up the subscribers of a key."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

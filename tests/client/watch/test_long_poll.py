@@ -1,7 +1,5 @@
 """An outdated long poll is restarted, but not so often that no poll ever gets a response."""
 
-from __future__ import annotations
-
 from kvstore.client.watch.poll import GRACE_S_MAX, LongPoll
 
 

@@ -1,7 +1,5 @@
 """A watch, a wait or a near cache notices a rollback or a replaced cluster, and does not hang."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack

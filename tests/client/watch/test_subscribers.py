@@ -1,7 +1,5 @@
 """Each subscriber gets its events once and in order, whatever nodes and other subscribers do."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """A client follows the longer wait that a node with very many watchers suggests."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Any

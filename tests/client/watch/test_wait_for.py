@@ -1,7 +1,5 @@
 """Waiting until a key exists, is gone or has changed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

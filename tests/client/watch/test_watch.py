@@ -1,7 +1,5 @@
 """Watches: which changes they deliver, and where they start."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

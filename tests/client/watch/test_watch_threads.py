@@ -1,7 +1,5 @@
 """Watches of the synchronous client: iteration, closing, Ctrl-C and forks."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time

@@ -4,8 +4,6 @@ Its groups follow the map through `next_membership`, and its nodes hold data, jo
 Each step checks the invariants.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

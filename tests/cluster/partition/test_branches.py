@@ -1,7 +1,5 @@
 """Which branch a recovery keeps after a rollback, for every combination of written copies."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 

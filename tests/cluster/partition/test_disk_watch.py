@@ -1,7 +1,5 @@
 """Detection of stalled disks, and how a leader with such a disk gives up its leadership."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

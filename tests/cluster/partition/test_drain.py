@@ -1,7 +1,5 @@
 """Draining one or several nodes, and the check that reports at once why a drain is impossible."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import NodeId, ReplicaId

@@ -4,8 +4,6 @@
 and that no node sends or receives two partitions at once.
 """
 
-from __future__ import annotations
-
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 

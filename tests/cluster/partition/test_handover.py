@@ -1,7 +1,5 @@
 """Leadership moves to the map's preferred leaders, and away from a node that is stopping."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from random import Random

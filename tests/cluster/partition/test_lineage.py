@@ -1,7 +1,5 @@
 """Which recoveries continue which, and which maps prove that a node was removed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The cluster map: validation on construction, and lookups."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Failure detection counts ticks, and reports each newly silent peer once."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

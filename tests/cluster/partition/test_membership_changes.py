@@ -1,7 +1,5 @@
 """How a group converges on its target membership: step by step, never with too few voters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """The meta group's state machine: total, deterministic, one epoch per change."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The meta group's voters: three or five, in different zones, changed one at a time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

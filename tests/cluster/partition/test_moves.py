@@ -1,7 +1,5 @@
 """The meta group's commands that move a partition from one node to another."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

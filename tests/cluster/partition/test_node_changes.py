@@ -1,7 +1,5 @@
 """The meta group's commands that add, change and remove nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The same log gives the same map, users and keys on every Python, whatever its Unicode tables."""
 
-from __future__ import annotations
-
 import ast
 import sys
 from hashlib import sha256

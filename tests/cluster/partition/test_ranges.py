@@ -1,7 +1,5 @@
 """The hash space is cut into contiguous ranges that are as equal as whole numbers allow."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

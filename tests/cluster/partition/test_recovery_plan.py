@@ -1,7 +1,5 @@
 """The plan of a recovery: which copies stay, and what is reported as lost."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, PartitionId, ReplicaId, member_of

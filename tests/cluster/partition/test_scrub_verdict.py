@@ -1,7 +1,5 @@
 """Comparing the hashes of a group's replicas: corrupt ones are identified, never guessed."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -4,8 +4,6 @@ The network drops, duplicates, delays and reorders messages. Disk writes complet
 loses a random suffix of the pending ones. `Checker` checks every step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """A replica with its host: what it holds in memory, and what survives a crash."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The log in memory, for tests, and the reference for any other LogStorage."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvstore.cluster.ids import Index, Term

@@ -1,7 +1,5 @@
 """Random membership changes and disk losses for simulated clusters."""
 
-from __future__ import annotations
-
 from random import Random
 
 from kvstore.cluster.ids import ReplicaId

@@ -1,7 +1,5 @@
 """A single replica that a test drives by hand, playing the role of its peers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """Elections (dissertation 3.4, 3.6.1, 6.2, 6.4.1, 9.6), and bugs of other implementations."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

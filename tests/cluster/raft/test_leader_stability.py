@@ -1,7 +1,5 @@
 """A leader that reaches a majority stays leader, under any load and with slow disks."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Lease reads (dissertation 6.4.1): when a leader may serve them, and what voters promise it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.errors import InvariantViolation

@@ -1,7 +1,5 @@
 """Membership changes (dissertation chapter 4), and bugs of other implementations."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.errors import NotLeader, ProposalRefused, TransferInProgress

@@ -1,7 +1,5 @@
 """Membership changes (dissertation chapter 4) in scenarios that need a whole simulated group."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from kvstore.cluster.ids import ReplicaId

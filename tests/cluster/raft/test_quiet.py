@@ -1,7 +1,5 @@
 """Quiescence: when an idle group stops ticking, what wakes it, and that no replica stays behind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

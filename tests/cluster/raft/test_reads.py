@@ -1,7 +1,5 @@
 """ReadIndex (dissertation 6.4), and bugs of other implementations."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.errors import AcknowledgedEntriesLost, NotLeader, ProposalRefused

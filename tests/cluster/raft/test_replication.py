@@ -1,7 +1,5 @@
 """Replication and commit (dissertation 3.5, 3.6.2, 10.2.1), and bugs of other implementations."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

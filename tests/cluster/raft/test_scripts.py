@@ -1,7 +1,5 @@
 """Runs the cluster scripts in scripts/. scripting/script_runner.py describes their format."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Compaction and snapshots (dissertation chapter 5), and bugs of other implementations."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.errors import InvariantViolation

@@ -1,7 +1,5 @@
 """State left over from an earlier term, transfer, check or write does not affect the next one."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import Index

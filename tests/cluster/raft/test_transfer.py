@@ -1,7 +1,5 @@
 """Leadership transfer (dissertation 3.10)."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.errors import NotLeader, TransferInProgress

@@ -1,7 +1,5 @@
 """Votes, the end of joint consensus, and snapshots each wait for their whole precondition."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import ReplicaId

@@ -1,7 +1,5 @@
 """Maps and meta commands as JSON: one encoding, strictly decoded."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The routing key of a key, and its hash."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Encoding a selection of a log entry's events leaves out the others and nothing else."""
 
-from __future__ import annotations
-
 from kvstore.codec.command import OperationKind
 from kvstore.codec.watch.event_selection import encode_selected_events
 from kvstore.codec.watch.events import Events, TransactionEvents, decode_events

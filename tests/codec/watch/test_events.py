@@ -1,7 +1,5 @@
 """The events of a log entry round-trip, and a plain command needs no re-encoding."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.codec.byteslist import CodecError

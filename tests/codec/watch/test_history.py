@@ -1,7 +1,5 @@
 """The retention command and the stored head of a watch history. The formats must be stable."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.codec.byteslist import CodecError

@@ -1,7 +1,5 @@
 """Runs the everyday script with one release, on clusters of that release."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """A bucket in memory on loopback, with the quirks of services that imitate S3."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os

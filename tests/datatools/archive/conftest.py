@@ -1,7 +1,5 @@
 """Clusters to back up and to restore into, and a continuous backup in a process of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

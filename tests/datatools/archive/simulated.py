@@ -1,7 +1,5 @@
 """Runs the commands and a continuous backup against simulated clusters, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """A restore undoes a FLUSHDB in the middle of a Celery run, while gateways and worker stay up."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

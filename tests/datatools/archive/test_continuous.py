@@ -1,7 +1,5 @@
 """A continuous backup of a real cluster into a directory, and restores from it."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Archives that are written by hand: what they restore, and which of their files may go."""
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Each command of the runbooks is interrupted after each of its calls, and is then repeated."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import NamedTuple
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The check of a continuous backup notices each missing file that a restore could need."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import pytest

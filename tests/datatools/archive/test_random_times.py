@@ -3,8 +3,6 @@
 The reference is a watch with values, which shares no code with marks and increments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter

@@ -1,7 +1,5 @@
 """`kvstore restore --replace --partitions`, which refills the partitions that were left empty."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

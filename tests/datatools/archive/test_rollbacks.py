@@ -1,7 +1,5 @@
 """A continuous backup notices each rollback, and a restore does not choose between its sides."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from itertools import count
 from random import Random

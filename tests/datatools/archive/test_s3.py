@@ -1,7 +1,5 @@
 """Backups in object storage, against SeaweedFS on this machine."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

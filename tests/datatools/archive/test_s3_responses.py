@@ -1,7 +1,5 @@
 """Broken and unusual responses of an object store, which a stand-in on loopback gives."""
 
-from __future__ import annotations
-
 import asyncio
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """A restore revives no key that has expired, ends no live session, and leaves locks alone."""
 
-from __future__ import annotations
-
 import json
 import time
 from itertools import product

@@ -1,7 +1,5 @@
 """A continuous backup across its default ages, on moved clocks."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

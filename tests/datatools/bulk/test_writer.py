@@ -1,7 +1,5 @@
 """The order in which bulk writes reach a cluster."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

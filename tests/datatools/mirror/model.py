@@ -7,8 +7,6 @@ With `has_stray_writers`, it also writes to a standby, and may delete all keys. 
 down and returns is a mirror that stalls, or that starts late.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from copy import copy

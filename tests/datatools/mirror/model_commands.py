@@ -3,8 +3,6 @@
 The search tells runs apart by their variables, so no expression keeps a result across a yield.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

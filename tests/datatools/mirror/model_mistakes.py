@@ -1,7 +1,5 @@
 """Commands that each lack a precaution, to show that the search finds every kind of fault."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from tests.datatools.mirror import model_commands as correct

@@ -1,7 +1,5 @@
 """Two simulated clusters, A and B, and processes that use both. Time passes while a test waits."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from argparse import Namespace

@@ -1,7 +1,5 @@
 """The states from which a mirror must not continue, and those that a promotion must not end."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import InvalidArgument

@@ -1,7 +1,5 @@
 """`kvstore mirror` as a process, between clusters that lose nodes or require users."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

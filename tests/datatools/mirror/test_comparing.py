@@ -1,7 +1,5 @@
 """Comparisons of two clusters: for `--verify`, the plan of `--overwrite`, and a full copy."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.datatools.bulk.pairs import Effect

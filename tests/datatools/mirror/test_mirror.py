@@ -1,7 +1,5 @@
 """A mirror between two simulated clusters with different numbers of partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Commands that run at once, stall or die keep the promises of the model, in every order."""
 
-from __future__ import annotations
-
 import re
 from itertools import combinations_with_replacement
 

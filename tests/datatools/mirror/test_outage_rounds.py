@@ -4,8 +4,6 @@ In each round, mirrors, clusters and commands die and return, and the histories 
 give `--writable`. Nobody gives `--overwrite` or `--force`. `-s` prints each round.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """One command owns a prefix. A command that was overruled changes nothing more, and says so."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """After `promote`, a standby has a state that its source had, whenever both were killed."""
 
-from __future__ import annotations
-
 import asyncio
 from argparse import Namespace
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Another writer comes between a read and the write that relies on it, and its write stays."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import AsyncClient, ConditionFailed, Delete, Fenced, InvalidArgument, Put

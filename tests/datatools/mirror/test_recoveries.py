@@ -1,7 +1,5 @@
 """A mirror and its standby, when one of the two clusters is recovered."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

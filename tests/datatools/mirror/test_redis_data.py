@@ -1,7 +1,5 @@
 """Consumer groups, HyperLogLogs and geo sets survive a backup and a standby's promotion."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ In each round, a program writes while the commands and a leader are paused or ki
 seed chooses the commands, the faults and their delays. `-s` prints each round.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

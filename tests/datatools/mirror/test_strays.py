@@ -1,7 +1,5 @@
 """A standby refuses the writes of other clients, or keeps them. Nothing else stops its mirror."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import count

@@ -1,7 +1,5 @@
 """A switchover loses no write, never leaves two writable clusters, and can be undone."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A standby follows its source's users, and keeps those that were created only there."""
 
-from __future__ import annotations
-
 import subprocess
 from itertools import count
 from random import Random

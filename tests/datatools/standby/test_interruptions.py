@@ -1,7 +1,5 @@
 """Each command of a standby can be killed or cancelled at any of its requests, and be repeated."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 from collections.abc import Callable, Coroutine
 from contextlib import closing

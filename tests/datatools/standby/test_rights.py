@@ -2,8 +2,6 @@
 no login of the source gains a right in the standby, and none keeps one that was revoked. The
 standby keeps its own names and tokens, and a mirror of a prefix gives nobody a right."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random

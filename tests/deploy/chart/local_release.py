@@ -1,7 +1,5 @@
 """A release of the chart without Kubernetes, for the commands of the manual and the notes."""
 
-from __future__ import annotations
-
 import base64
 import json
 import random

@@ -1,7 +1,5 @@
 """An operator of a release: keeps its file of values, and a ledger of the application's writes."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

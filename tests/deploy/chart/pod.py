@@ -1,7 +1,5 @@
 """A pod of the chart as a local process, with an address of its own on the loopback interface."""
 
-from __future__ import annotations
-
 import http.client
 import re
 import signal

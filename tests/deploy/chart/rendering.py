@@ -1,7 +1,5 @@
 """Renders the chart as Helm would beside the objects of a running release."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

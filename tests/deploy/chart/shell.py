@@ -1,7 +1,5 @@
 """Reads the commands of the manual, and runs them in a folder that stands for the checkout."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

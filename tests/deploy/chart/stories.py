@@ -1,7 +1,5 @@
 """Stories of a release, by the manual's steps. They run locally, and in a real Kubernetes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

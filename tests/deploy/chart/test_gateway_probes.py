@@ -1,7 +1,5 @@
 """The chart's gateways are ready only if they serve all keys, and restart if nothing else helps."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.deploy.chart import stories

@@ -1,7 +1,5 @@
 """The Helm chart renders what nodes and Kubernetes need. `make test-kubernetes` installs it."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

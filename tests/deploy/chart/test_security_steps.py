@@ -1,8 +1,6 @@
 """A release of local processes gets TLS and users while it serves. Then it drops them again, or
 recovers from a lost majority."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.deploy.chart import stories

@@ -1,7 +1,5 @@
 """The documented changes of a release work while it serves. Its pods are local processes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """What the chart refuses, runs first or warns of, given the objects of the running release."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

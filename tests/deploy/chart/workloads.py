@@ -1,7 +1,5 @@
 """The pods of a release as local processes, replaced in the order of Kubernetes' controllers."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import re

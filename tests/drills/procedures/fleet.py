@@ -1,7 +1,5 @@
 """A cluster of machines with TLS, the steps that its procedures share, and their judge."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum

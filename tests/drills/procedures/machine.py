@@ -1,7 +1,5 @@
 """A machine that runs one node, as the systemd unit does."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The procedures of the manual that restart or reconfigure the nodes of a cluster."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

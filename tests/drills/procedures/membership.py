@@ -1,7 +1,5 @@
 """The procedures of docs/operate/operating.md that change which machines a cluster has."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import time

@@ -1,7 +1,5 @@
 """The procedures, the slips that each can have, and the ones that a seed draws."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -1,7 +1,5 @@
 """The manual's procedures lose nothing and end in a healthy cluster, even with slips."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """A program that writes all the time, in a thread, and records what was acknowledged."""
 
-from __future__ import annotations
-
 import threading
 import time
 from itertools import count

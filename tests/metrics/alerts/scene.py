@@ -1,7 +1,5 @@
 """Turns the metrics of real processes, and a story of how they change, into a test for promtool."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """What the metrics do in the case of each alert, and in events that must raise none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Each alert fires in its case and in no other, on the series of real nodes."""
 
-from __future__ import annotations
-
 import re
 import resource
 import shutil

@@ -8,8 +8,6 @@ count of incomplete messages must return to zero, and the output must consist of
 A client whose frames are valid keeps its connection, whatever its headers and messages contain.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gzip

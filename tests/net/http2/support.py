@@ -1,7 +1,5 @@
 """Shared helpers for HTTP/2 tests: a recording transport, a service of raw bytes, and servers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The client side of a connection, against a grpcio server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -3,8 +3,6 @@
 The tests run in virtual time, on a fake transport.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import wraps

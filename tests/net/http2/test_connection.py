@@ -1,7 +1,5 @@
 """A connection on a fake transport: its handshake, protocol violations and floods."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The server responds the same however a client's bytes are fragmented."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The responses of one turn of the event loop leave in one write, and none is lost or delayed."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvstore.net.http2 import frames

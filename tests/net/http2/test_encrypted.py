@@ -1,7 +1,5 @@
 """TLS between two links in memory, however the bytes are fragmented."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

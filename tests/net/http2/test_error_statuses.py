@@ -1,8 +1,6 @@
 """Calls that get no response from a node: their errors, and whether a write may have been
 applied."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.client.transport.retry import RetryVerdict, classify_error

@@ -1,7 +1,5 @@
 """Frames of HTTP/2, byte by byte."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.net.http2 import frames

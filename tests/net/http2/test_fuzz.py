@@ -1,7 +1,5 @@
 """A short run of the fuzzer, `python -m tests.net.http2.fuzz`."""
 
-from __future__ import annotations
-
 from tests.net.http2.fuzz import Fuzzer
 
 

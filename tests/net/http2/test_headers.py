@@ -1,7 +1,5 @@
 """Header blocks, checked against the third-party `hpack` encoder and decoder."""
 
-from __future__ import annotations
-
 import pytest
 from hpack import Decoder, Encoder
 from hypothesis import given

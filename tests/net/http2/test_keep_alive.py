@@ -1,7 +1,5 @@
 """Keep-alive: a silent peer is pinged and then disconnected, unless it had no chance to reply."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

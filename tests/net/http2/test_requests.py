@@ -1,7 +1,5 @@
 """Unusual requests fail as gRPC and RFC 9113 specify, without affecting other calls."""
 
-from __future__ import annotations
-
 import gzip
 import zlib
 from collections.abc import AsyncIterator, Iterable

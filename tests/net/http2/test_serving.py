@@ -1,7 +1,5 @@
 """The server side of a connection, against grpcio clients and our own."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from typing import Any

@@ -1,8 +1,6 @@
 """On a thin link, small messages and pings overtake large messages, and a connection stays open
 while its bytes move."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Reassembly of gRPC messages from fragments."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """The counters by which a node judges its links."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Scenarios on uvloop, which nodes run on and which is stricter than asyncio's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

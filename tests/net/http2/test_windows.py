@@ -1,8 +1,6 @@
 """Flow control: data is sent in order within the peer's windows, and read no faster than it is
 consumed."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.net.http2 import connection, frames, server_end

@@ -1,7 +1,5 @@
 """A call that only waits for one future needs no task, and ends in the same ways as other calls."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The cluster map, as clients get it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from xxhash import xxh3_64_intdigest

@@ -1,7 +1,5 @@
 """Peer messages round-trip through the wire format, and malformed ones are refused."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from struct import pack

@@ -1,8 +1,6 @@
 """The ballast file reserves disk space, which a start releases and then reserves again if it
 can."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """A data directory belongs to one process, one node and one cluster."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

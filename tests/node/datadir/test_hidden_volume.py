@@ -1,7 +1,5 @@
 """A node notices that an anonymous volume hides the user's. `tests/docker` tries a real engine."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.errors import ConfigurationError

@@ -1,7 +1,5 @@
 """Only the node's user can read the data directory, whoever created it."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

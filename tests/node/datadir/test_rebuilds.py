@@ -1,7 +1,5 @@
 """A node stops rebuilding after repeated damage. The count resets after hours without damage."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A node without data founds a cluster only if it is certain that none exists."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from types import SimpleNamespace

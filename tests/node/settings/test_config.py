@@ -1,7 +1,5 @@
 """Node settings: their sources, precedence and validation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

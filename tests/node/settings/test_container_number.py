@@ -1,7 +1,5 @@
 """{number} in the settings stands for the number of a scaled Compose container."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from pathlib import Path

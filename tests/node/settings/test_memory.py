@@ -1,7 +1,5 @@
 """One setting sizes the large buffers of a node, within the limit of its cgroup."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import astuple
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Settings that could be silently ignored or misinterpreted."""
 
-from __future__ import annotations
-
 import codecs
 from pathlib import Path
 

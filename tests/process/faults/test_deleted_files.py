@@ -1,7 +1,5 @@
 """Another program deletes files of running nodes, whose open files may be the last copy."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 

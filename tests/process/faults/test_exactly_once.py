@@ -1,7 +1,5 @@
 """Real nodes apply each write once despite lost responses. tests/chaos adds kills and pauses."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from random import Random

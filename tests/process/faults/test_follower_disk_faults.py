@@ -1,7 +1,5 @@
 """A leader keeps its leadership and serves reads while its followers' disks stall or are full."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Real nodes on small disks, which fill under load, are restarted while full, and then grow."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

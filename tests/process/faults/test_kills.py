@@ -1,7 +1,5 @@
 """SIGKILL of real nodes under load: no acknowledged write is lost, and no read is stale."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from threading import Timer

@@ -1,7 +1,5 @@
 """Clock jumps and drift on real nodes, injected through each node's clock file."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path

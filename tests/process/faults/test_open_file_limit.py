@@ -1,7 +1,5 @@
 """A real node with more client connections than its open file limit allows."""
 
-from __future__ import annotations
-
 import resource
 import socket
 from contextlib import ExitStack

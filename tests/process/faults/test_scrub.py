@@ -1,7 +1,5 @@
 """A scrub detects a value that changed on a real node's disk, although its checksums are valid."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """On SIGTERM a node transfers its leaderships and flushes, so its next start replays little."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """A node without a quorum refuses requests with a definite error before their deadline."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import cast

@@ -1,7 +1,5 @@
 """What other clients see when a client dies during a cross-partition transaction."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`keep_ttl`, and the TTLs and revisions that a transaction reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import AsyncClient, Client, Increment, LocalCluster, Put, TransactionConflict

@@ -1,7 +1,5 @@
 """Responses never exceed the message size limit, even with many maximum-size values in a call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Network partitions by iptables, between nodes in network namespaces. Needs root."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

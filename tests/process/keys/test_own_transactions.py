@@ -1,7 +1,5 @@
 """What a client sees of its own cross-partition transaction before all intents are resolved."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

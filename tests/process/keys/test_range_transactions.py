@@ -3,8 +3,6 @@
 The anomalies are those of the Hermitage test suite, with predicates read by `txn.scan`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass

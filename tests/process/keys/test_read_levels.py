@@ -1,7 +1,5 @@
 """Session and stale reads from real nodes, while leaders are killed."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Scans on real nodes: consistent scans during writes, and scans across a node failure."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """What transactions over several partitions report: errors, records and limits, on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """`kvstore configure` on real nodes, and the tools that must handle the larger values."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A cluster of real processes grows and shrinks under load, and no client operation fails."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

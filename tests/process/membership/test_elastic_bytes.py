@@ -1,8 +1,6 @@
 """Snapshot traffic when a node joins: it receives its fair share, and the others receive
 nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable

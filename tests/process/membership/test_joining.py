@@ -1,7 +1,5 @@
 """Nodes join a running cluster of real processes, and remain members after a restart."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Partitions move between real nodes, with real disks and sockets, while clients write and read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path

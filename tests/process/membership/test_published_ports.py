@@ -1,7 +1,5 @@
 """Nodes that clients can reach only through published ports, not at their advertised addresses."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack

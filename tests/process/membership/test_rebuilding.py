@@ -1,7 +1,5 @@
 """Real nodes with lost or damaged data are refused, rejoin, and rebuild from their peers."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A node that cannot start prints a one-line error, exits with code 2 or 3, and changes no file."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import socket

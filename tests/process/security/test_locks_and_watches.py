@@ -1,7 +1,5 @@
 """Locks and watches on a cluster that requires authentication."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

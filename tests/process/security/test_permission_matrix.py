@@ -4,8 +4,6 @@ The RPCs and their messages come from proto/, so a new RPC fails here until the 
 call it, and with what request.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace

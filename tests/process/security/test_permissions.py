@@ -1,7 +1,5 @@
 """Authentication and authorization, as the users of a cluster see them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable

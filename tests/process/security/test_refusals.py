@@ -1,7 +1,5 @@
 """Commands and gateways of users with narrow roles: what is refused, changed and logged."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import json

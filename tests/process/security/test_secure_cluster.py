@@ -1,7 +1,5 @@
 """Real nodes with TLS and authentication, and the migration of a running cluster to TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Key generators follow the published distributions."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

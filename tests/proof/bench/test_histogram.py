@@ -1,7 +1,5 @@
 """Histogram quantiles, compared with exact ones."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Closed and open loops on a virtual clock: what is measured, and from when."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Load results: merging those of several processes, and plotting them."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict
 from itertools import chain

@@ -1,7 +1,5 @@
 """Benchmark workloads have the published mixes, and issue the matching calls."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from random import Random

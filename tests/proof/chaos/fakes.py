@@ -1,7 +1,5 @@
 """A fake chaos target that records what is done to it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from kvstore.errors import Unavailable

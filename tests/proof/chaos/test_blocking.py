@@ -1,7 +1,5 @@
 """The chaos load has blocking clients and clients that live for one write. Faults reach both."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter

@@ -1,7 +1,5 @@
 """The clock fault: how it skews clocks, on which nodes, and how it is healed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

@@ -1,7 +1,5 @@
 """`kvstore chaos` on real nodes: faults are injected and healed, and no violation is found."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

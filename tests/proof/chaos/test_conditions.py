@@ -1,7 +1,5 @@
 """Workloads of conditional writes: by revision, and by fencing token."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

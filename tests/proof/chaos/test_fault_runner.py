@@ -1,7 +1,5 @@
 """Fault steps: an injected fault is always healed, even after an error."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """Which file systems the power cuts use."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

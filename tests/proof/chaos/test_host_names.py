@@ -1,7 +1,5 @@
 """The names, addresses and packet filters of a network of hosts."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network
 
 import pytest

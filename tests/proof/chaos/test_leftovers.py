@@ -1,7 +1,5 @@
 """`kvstore chaos` leaves no process, mount, loop device or namespace, however it ends."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The consistency levels at which workloads read, and the revisions that they record."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Clocks controlled by a file: jumps, rates, monotonicity, and the timers that use them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The network namespace mesh, with fake commands instead of root: active rules and cleanup."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

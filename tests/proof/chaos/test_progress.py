@@ -1,7 +1,5 @@
 """The progress output, the summary and the report folder of a chaos run."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

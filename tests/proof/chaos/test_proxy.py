@@ -1,7 +1,5 @@
 """The fault proxy on real sockets: cuts, delays, throttling and resets, per direction."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

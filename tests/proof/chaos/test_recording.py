@@ -1,7 +1,5 @@
 """How the operations of clients and their results are recorded in the files of a run."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

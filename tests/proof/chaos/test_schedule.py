@@ -1,7 +1,5 @@
 """The fault schedule, which depends only on the seed and on the time that is left."""
 
-from __future__ import annotations
-
 import math
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """The fault `slow-reads`: real nodes wait for their table files, however few keys they have."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The fault disk-full fills a disk, even while the node on that disk keeps writing."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

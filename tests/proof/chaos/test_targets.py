@@ -1,7 +1,5 @@
 """Which faults each target allows. An external cluster is not harmed without permission."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

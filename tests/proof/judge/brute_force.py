@@ -1,7 +1,5 @@
 """The definition of linearizability, by trying all orders: for a handful of operations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome

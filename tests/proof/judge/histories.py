@@ -6,8 +6,6 @@ some operations follow each other without overlap, and the last one reads a valu
 cannot have left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from random import Random

@@ -4,8 +4,6 @@ As in register histories, each operation takes effect at one moment between invo
 planted violation is invalid by construction, independently of the judge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random

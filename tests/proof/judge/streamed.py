@@ -5,8 +5,6 @@ return, and watchers receive its contents. A planted bug is invalid by construct
 of the judge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from random import Random

@@ -1,7 +1,5 @@
 """The judge checks only a few of the scans that missed a key, without changing the verdict."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from random import Random

@@ -1,7 +1,5 @@
 """A write counts as checked for loss only if a later read could have missed it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Jepsen's logs of a register become histories with the same meaning."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

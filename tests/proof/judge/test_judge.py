@@ -1,7 +1,5 @@
 """The judge as a whole: guarantees per key, limits, planted violations and false positives."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

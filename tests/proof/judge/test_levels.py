@@ -1,7 +1,5 @@
 """Weaker reads are exempt from linearizability checks, but not from session guarantees."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

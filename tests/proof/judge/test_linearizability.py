@@ -1,7 +1,5 @@
 """The linearizability checker for registers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """The judge of the mixed workload accepts valid histories, and finds each kind of violation."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The judge of the mixed workload checks each field of a result, and what a refusal implies."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.judge.call import AccessAction, AtomicScope, KeyAccess, RefusalReason

@@ -1,7 +1,5 @@
 """The judge finds the anomalies over predicates. A scan is a get of each key in its range."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.judge.call import KeyAccess

@@ -1,7 +1,5 @@
 """Reads are checked against the revisions in their receipts."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt

@@ -1,7 +1,5 @@
 """Scans: a read of each key that begins with the prefix."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt

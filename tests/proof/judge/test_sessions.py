@@ -1,7 +1,5 @@
 """Session guarantees."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.judge.history import History

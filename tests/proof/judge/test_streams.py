@@ -1,7 +1,5 @@
 """Change streams: valid ones pass, and each kind of planted bug is found."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

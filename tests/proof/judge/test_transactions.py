@@ -1,7 +1,5 @@
 """Transactions: each anomaly is reported by name, and serializable histories pass."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Truncated histories: complete lines are read, and only certain violations are reported."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Transaction histories: parsed from rows or generated serially, and a brute-force checker."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import permutations

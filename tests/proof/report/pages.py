@@ -1,7 +1,5 @@
 """Parses an HTML report into texts, tables and drawings, so that tests need no golden files."""
 
-from __future__ import annotations
-
 import re
 import xml.etree.ElementTree as ET
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Synthetic output directories of chaos runs: a correct cluster, and its faults."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The statistics of a run, compared with known values."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt

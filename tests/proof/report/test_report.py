@@ -1,7 +1,5 @@
 """The report of a chaos run: its contents, and that it is self-contained, safe and bounded."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

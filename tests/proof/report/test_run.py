@@ -1,7 +1,5 @@
 """Reading run.json and events.jsonl, with errors that name the invalid field."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

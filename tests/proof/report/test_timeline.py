@@ -1,7 +1,5 @@
 """SVG timelines of counterexamples: well-formed, with every operation in the right position."""
 
-from __future__ import annotations
-
 import xml.etree.ElementTree as ET
 from dataclasses import replace
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """A chaos run has one verdict in all outputs, and passes only with evidence."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

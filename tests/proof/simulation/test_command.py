@@ -1,7 +1,5 @@
 """`kvstore simulate`: its output and its exit codes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

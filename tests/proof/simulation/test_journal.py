@@ -1,7 +1,5 @@
 """The checks beside the history of a run: when keys may expire, and how fresh reads must be."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Which losses of leadership the simulator reports as unnecessary."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.raft.role.replication import Replication

@@ -1,7 +1,5 @@
 """Overwriting a constant reaches all the code that uses it, in the compiled build too."""
 
-from __future__ import annotations
-
 import ast
 import re
 from functools import cache

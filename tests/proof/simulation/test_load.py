@@ -1,7 +1,5 @@
 """The request rate of simulated clients."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kvstore.proof.simulation.checkers import all_checkers

@@ -1,7 +1,5 @@
 """The simulator finds bugs that are planted in the components that it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """The simulator finds bugs planted in the moves of replicas as nodes join and leave."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.partition import planner

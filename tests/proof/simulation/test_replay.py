@@ -1,7 +1,5 @@
 """The simulator itself: a seed is deterministic across processes, and a run leaks nothing."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

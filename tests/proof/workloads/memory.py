@@ -1,7 +1,5 @@
 """An in-memory transactional store, with optional planted bugs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from enum import Enum

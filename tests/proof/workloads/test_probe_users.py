@@ -1,7 +1,5 @@
 """When the refusal of a probe user is a violation."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

@@ -1,7 +1,5 @@
 """The cross-partition transaction workloads, against a correct store and buggy ones."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from random import Random

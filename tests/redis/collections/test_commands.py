@@ -1,7 +1,5 @@
 """The commands of each type, as transcripts of requests and the replies that Redis 7.0 gives."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Any
 

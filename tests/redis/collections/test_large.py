@@ -1,7 +1,5 @@
 """Collections with pages: their cost, their limits, and how their space is reclaimed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable

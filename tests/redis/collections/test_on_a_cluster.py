@@ -1,7 +1,5 @@
 """Large collections on a real node that requires users, with its limits on transactions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

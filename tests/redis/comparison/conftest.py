@@ -1,7 +1,5 @@
 """A real Redis 7.0 and a gateway, with connections that keep the type of every reply."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

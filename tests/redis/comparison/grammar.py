@@ -1,7 +1,5 @@
 """Draws random commands, mostly valid, for comparing replies with those of Redis."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 from typing import Final

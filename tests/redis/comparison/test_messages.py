@@ -1,7 +1,5 @@
 """Subscribers get the same keyspace notifications and shard messages as from Redis 7.0."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

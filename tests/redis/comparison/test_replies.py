@@ -3,8 +3,6 @@
 KVSTORE_REDIS_SEEDS=N runs N seeds.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

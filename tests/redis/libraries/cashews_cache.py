@@ -4,8 +4,6 @@ until cashews serves it from its local cache. The reader has written the key bef
 Usage: python cashews_cache.py READER_URL WRITER_URL
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

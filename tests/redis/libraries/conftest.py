@@ -1,7 +1,5 @@
 """A gateway process on the shared cluster, for real client libraries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """With their default settings, busy workers of Celery, RQ and BullMQ lose no job to a fault."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Real clients use their caches, and see changes through another gateway while a node dies."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Django's cache and sessions, and Celery, by way of examples/django_shop."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

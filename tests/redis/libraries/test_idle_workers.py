@@ -1,7 +1,5 @@
 """Idle workers of Celery, RQ and BullMQ survive an overload, and an outage of any server."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """What a job of a real queue costs in round trips to the cluster and in log entries."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import socket

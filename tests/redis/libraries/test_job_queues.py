@@ -1,7 +1,5 @@
 """RQ, BullMQ and commands on many keys, with keys spread over partitions and under one hash tag."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """redis-py, in both protocols."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 

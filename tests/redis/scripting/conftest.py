@@ -1,7 +1,5 @@
 """Gateways on a store in memory. Their workers are real processes, so time is real too."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

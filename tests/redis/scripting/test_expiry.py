@@ -1,7 +1,5 @@
 """Scripts over days, on a moved clock. Their workers are real processes."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A script that loops, exhausts memory or tries to access files fails only its own call."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

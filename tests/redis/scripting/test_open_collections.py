@@ -1,7 +1,5 @@
 """A script keeps a collection open from one addition to the next, which changes no result."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

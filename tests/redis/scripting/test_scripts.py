@@ -1,7 +1,5 @@
 """Scripts as transactions, and their stored sources. tests/redis/comparison checks the language."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Gateways on a store in memory, with connections in memory, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from io import BytesIO

@@ -1,7 +1,5 @@
 """XREADGROUP with BLOCK."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.gateways.redis.server.gateway import RedisGateway

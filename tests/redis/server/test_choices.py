@@ -1,7 +1,5 @@
 """The choice between waiting and an error, for every error of the client."""
 
-from __future__ import annotations
-
 import pytest
 
 import kvstore

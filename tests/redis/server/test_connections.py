@@ -1,7 +1,5 @@
 """The handshake, pipelines, limits, and the end of a connection."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`Followers` repeats a watch that fails, gives it up, and stops it at any moment."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

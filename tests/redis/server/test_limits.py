@@ -1,7 +1,5 @@
 """A limit that Redis does not have never tears a MULTI."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Authentication with tokens. tests/redis/test_process.py checks permissions on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Long pipelines take few commits, and give the same results as single commands."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.gateways.redis.server.gateway import RedisGateway

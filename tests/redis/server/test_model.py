@@ -1,7 +1,5 @@
 """Concurrent requests have the replies and messages of the same requests run one at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import itertools

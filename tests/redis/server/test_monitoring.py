@@ -1,7 +1,5 @@
 """What monitoring tools ask for: INFO, CONFIG RESETSTAT and SLOWLOG."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Keyspace notifications across gateways. tests/redis/comparison checks each command's events."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

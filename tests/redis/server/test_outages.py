@@ -1,7 +1,5 @@
 """What clients see while the cluster has no majority."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Blocking commands that arrive while their keys are read-only, as during a restore."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import DiskFull, ReadOnly

@@ -1,7 +1,5 @@
 """Two gateways on one large collection: each finds pages that the other has just changed."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvstore.gateways.redis.server.gateway import RedisGateway

@@ -1,7 +1,5 @@
 """Sharing a transaction, or a gateway, changes no command's result, order or deadline."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A stopping gateway hands out no more jobs, and lets workers record those that they have."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

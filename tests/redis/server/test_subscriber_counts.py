@@ -1,7 +1,5 @@
 """PUBLISH and PUBSUB count the subscribers of all gateways."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from random import Random

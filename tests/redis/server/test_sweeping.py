@@ -1,7 +1,5 @@
 """What the sweeper costs while nothing happens, and how soon it finds unused pages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Any

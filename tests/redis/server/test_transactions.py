@@ -1,7 +1,5 @@
 """MULTI and WATCH, shared transactions, and what failures mean."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from typing import Any

@@ -1,7 +1,5 @@
 """Blocking commands and pub/sub."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

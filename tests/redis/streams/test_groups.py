@@ -3,8 +3,6 @@
 tests/redis/comparison checks their replies against Redis.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The lag of a consumer group is the number of entries that it has yet to read."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.redis.conftest import Commands

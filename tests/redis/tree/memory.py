@@ -1,7 +1,5 @@
 """A dict that stands in for the cluster, to test the trees in isolation."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 

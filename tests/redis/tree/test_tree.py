@@ -1,7 +1,5 @@
 """The counted B+ tree, against a Python list."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from random import Random
 

@@ -1,7 +1,5 @@
 """Many keys expire at once and are removed gradually. No request sees one that awaits removal."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,8 +1,6 @@
 """Followers whose disks hang briefly or are full, under steady load. They keep responding to their
 leader, so it stays leader and serves reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import GroupId, ReplicaId, Term, group_of

@@ -1,8 +1,6 @@
 """Hosts crash, lose power and are cut off while clients write and read and logs are compacted. One
 seed determines each run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from random import Random
 

@@ -1,8 +1,6 @@
 """An engine briefly rejects writes. Requests that wait for the rejected entries complete as soon as
 it accepts writes again, with any number of replicas."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

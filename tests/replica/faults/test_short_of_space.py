@@ -1,7 +1,5 @@
 """A cluster that is short of disk space accepts writes that free space, and rejects the others."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import GroupId

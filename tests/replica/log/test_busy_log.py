@@ -1,7 +1,5 @@
 """A log that other leaders keep busy still takes a node's own entries, in the same writes."""
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import group_of
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command

@@ -1,7 +1,5 @@
 """A log that does not begin at 1: compacted, replaced by a snapshot, and recovered."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The log pipeline writes to disk in order, with one write of bounded size in flight."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 

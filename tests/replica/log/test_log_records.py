@@ -1,7 +1,5 @@
 """The payloads of the commit log's records. Their encoding must never change."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

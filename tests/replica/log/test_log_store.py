@@ -1,7 +1,5 @@
 """The log store compared with the in-memory log, and cases that only the log store has."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 

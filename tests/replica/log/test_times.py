@@ -1,7 +1,5 @@
 """Measurements of event loop lag and of log write latency."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

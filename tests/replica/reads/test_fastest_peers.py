@@ -1,7 +1,5 @@
 """Which peers a leader asks to confirm its leadership."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import MemberId, ReplicaId

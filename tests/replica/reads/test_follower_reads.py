@@ -1,7 +1,5 @@
 """Session and stale reads on real hosts: what each replica may serve, and when it refuses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """Session and stale scans on real hosts: any replica serves a page or reports that it is behind."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, group_of

@@ -1,7 +1,5 @@
 """What reads see of transactions over several partitions, and that reads are not starved."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Concurrent reads of many groups share one leadership request to each peer, and one response."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, group_of

@@ -1,7 +1,5 @@
 """Views for consistent scans on real hosts: linearizable, bounded, and released when idle."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId, group_of

@@ -1,8 +1,6 @@
 """Replicas compare their states at one applied index. A corrupt replica is detected, identified and
 quarantined."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The snapshot reader returns all data of one replica and nothing else, as of one moment."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Snapshot throttling: a transfer barely affects clients, yet always makes progress."""
 
-from __future__ import annotations
-
 from kvstore.server.replica.snapshot.throttle import CHUNKS_MAX, GROWTH_TICKS, PROMPT_S, SendWindow
 
 QUICK_S = 0.001

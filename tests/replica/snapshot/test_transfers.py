@@ -1,7 +1,5 @@
 """A follower that needs compacted entries gets a snapshot, whatever fails during the transfer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random

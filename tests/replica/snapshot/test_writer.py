@@ -1,7 +1,5 @@
 """Whatever a receiver starts with, a stream leaves exactly the sender's records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path

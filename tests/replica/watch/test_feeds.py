@@ -1,8 +1,6 @@
 """Long polls for events on real hosts: when they return, which events they get, and through which
 revision those are complete."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import group_of

@@ -1,7 +1,5 @@
 """The prefix index finds every watcher of a key: a range's prefix is common to all its keys."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

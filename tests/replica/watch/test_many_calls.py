@@ -1,7 +1,5 @@
 """Very many parked calls: what events, idle time, leader changes and returning callers cost."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from random import Random

@@ -1,8 +1,6 @@
 """Watchers follow a partition while its nodes crash, lose power and are cut off, and its log is
 compacted. They get every event of their ranges once and in order, from any replica."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Backups from a real host: which revision they capture, and cleanup when they end early."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace

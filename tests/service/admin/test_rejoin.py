@@ -1,7 +1,5 @@
 """A rejoining node retries its request for a new replica id until it is granted or refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, cast

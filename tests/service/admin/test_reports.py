@@ -1,7 +1,5 @@
 """Status reports for the rebalancer: all nodes are polled, and a silent one blocks no other."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """What the audit log records, and that callers cannot forge log lines."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from types import SimpleNamespace

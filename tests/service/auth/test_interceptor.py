@@ -1,7 +1,5 @@
 """Authentication and authorization of calls by `AuthInterceptor`."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

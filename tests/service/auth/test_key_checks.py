@@ -1,7 +1,5 @@
 """Key permissions of a user, for the operations of a command and for reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.codec.byteslist import decode_positions

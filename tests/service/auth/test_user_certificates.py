@@ -1,7 +1,5 @@
 """A node warns of the certificates that users still use, and of no others."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The contexts that a service needs, of its node and of a call, for a host in a `World`."""
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.server.replica.log.times import TickTimes

@@ -1,7 +1,5 @@
 """Large results: a response never exceeds the message size limit, and no result is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from types import SimpleNamespace

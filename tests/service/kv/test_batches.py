@@ -1,7 +1,5 @@
 """`Batch` calls on a real host: validation, admission control and cleanup after cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

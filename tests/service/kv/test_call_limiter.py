@@ -1,7 +1,5 @@
 """`CallLimiter` admits only a few calls in each turn of the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvstore.server.service.kv.call_limiter import CallLimiter

@@ -1,7 +1,5 @@
 """Plain calls, as clients in other languages make them: their responses and their errors."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from random import Random
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Gets and puts without a task respond exactly as those with one, and end as cleanly."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import AsyncExitStack

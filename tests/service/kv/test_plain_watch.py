@@ -1,7 +1,5 @@
 """The plain call `Watch`, as other languages make it: with a grpcio client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from random import Random

@@ -1,7 +1,5 @@
 """A quota bounds the responses that callers have not read yet. Reads beyond it wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The plain calls `Scan` and `Count`, as clients in other languages make them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from random import Random

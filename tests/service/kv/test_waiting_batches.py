@@ -1,7 +1,5 @@
 """`Batch` calls that wait for a later turn of the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

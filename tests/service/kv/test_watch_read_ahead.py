@@ -1,7 +1,5 @@
 """Slow `Watch` streams share a bounded read-ahead, and still get every change once."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """Peer handshakes: which nodes are accepted, with which incarnation, and at which address."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A stream checks each new handshake before it delivers messages, with rows as without them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import product
 from types import SimpleNamespace

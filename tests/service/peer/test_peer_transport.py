@@ -1,7 +1,5 @@
 """The peer transport over real sockets: ordering, reconnecting and bounded memory."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The order in which messages leave for a peer whose link is full."""
 
-from __future__ import annotations
-
 from random import Random
 
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term

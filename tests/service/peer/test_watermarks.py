@@ -1,7 +1,5 @@
 """The comparison of watermarks in handshakes, where it must not refuse current data."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from kvstore.cluster.ids import NodeId, PartitionId, ReplicaId

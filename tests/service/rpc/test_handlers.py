@@ -1,7 +1,5 @@
 """Rules for all RPCs: each has a handler, responds in time, and frees a refused request."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """In a storm of TLS connections, peers get in first, and no turn goes to a client that gave up."""
 
-from __future__ import annotations
-
 import asyncio
 
 from kvstore.server.service.rpc import handshakes

@@ -1,7 +1,5 @@
 """A node that runs out of file descriptors refuses new clients and keeps serving the others."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

@@ -1,7 +1,5 @@
 """The fixture `site`: three simulated nodes that require users."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

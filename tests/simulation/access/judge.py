@@ -1,7 +1,5 @@
 """Judges calls by the rights that their tokens had, and by the exceptions in security.md."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """One seed: users lose and regain rights beside faults, while all their tokens stay in use."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable

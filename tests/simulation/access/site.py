@@ -1,7 +1,5 @@
 """A simulated cluster that requires users, with an admin and plain gRPC callers."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Each audit event is logged whatever becomes of its call, and accuses nobody wrongly."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

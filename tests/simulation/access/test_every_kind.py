@@ -4,8 +4,6 @@ The kinds come from the protocol, so a new kind fails here until it has a case. 
 users with and without its right, in a small call and in one that the node serves in waves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

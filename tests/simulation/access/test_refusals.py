@@ -1,7 +1,5 @@
 """A call of several steps checks its rights first, or says what it has done."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A revocation holds on nodes that are full, behind or restarted, and locks nobody else out."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

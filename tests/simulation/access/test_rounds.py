@@ -3,8 +3,6 @@
 `make chaos-access` runs all seeds. To replay a failure, run its test with `-m ''`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

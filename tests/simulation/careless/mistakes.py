@@ -1,7 +1,5 @@
 """What a careless operator does to a node between two starts."""
 
-from __future__ import annotations
-
 import errno
 
 from kvstore.cluster.errors import FOUNDED_BY_MISTAKE

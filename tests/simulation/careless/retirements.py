@@ -1,7 +1,5 @@
 """Ways in which a cluster leaves machines behind. Each returns those machines, switched off."""
 
-from __future__ import annotations
-
 from tests.simulation.careless.site import edit
 
 

@@ -1,7 +1,5 @@
 """Simulated machines that run the real start-up code under a service manager, and their clients."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from contextlib import contextmanager, suppress

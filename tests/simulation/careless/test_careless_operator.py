@@ -1,7 +1,5 @@
 """An operator edits flags and mixes up volumes, at a minority of the nodes at a time."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from random import Random
 

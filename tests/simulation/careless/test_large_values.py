@@ -1,7 +1,5 @@
 """After an operator has raised the limit on values, nodes read fewer records at once."""
 
-from __future__ import annotations
-
 from kvstore import Delete
 from kvstore.client.transport.channel import call_once
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb

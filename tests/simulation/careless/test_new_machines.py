@@ -1,7 +1,5 @@
 """New machines and new disks, with the settings of the systemd unit and an operator's slips."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import InvalidArgument

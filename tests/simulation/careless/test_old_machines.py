@@ -1,7 +1,5 @@
 """Machines that a cluster has left behind boot again. It keeps serving, with the same members."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

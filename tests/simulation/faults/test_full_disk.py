@@ -1,7 +1,5 @@
 """A disk that is full at the wrong moment."""
 
-from __future__ import annotations
-
 from kvstore.cluster.levels import LEVEL
 from kvstore.proof.simulation.faults import profile_named
 from kvstore.proof.simulation.node import SimulatedNode

@@ -4,8 +4,6 @@ Writers use both gateways and the native client. Most keys are written rarely, s
 invalidation does not hide a missing one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The faults of a round. Each is a generator that injects the fault, yields, and heals it."""
 
-from __future__ import annotations
-
 
 def no_fault(_stage, _gateway, _node):
     yield

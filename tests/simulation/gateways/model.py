@@ -4,8 +4,6 @@ The state has a `Value` for each key, a `Watched` for each WATCH of a key, and t
 published messages. A command is a line of text, and its reply has text instead of bytes.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from dataclasses import dataclass, field
 from enum import Enum, auto

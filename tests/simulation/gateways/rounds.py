@@ -4,8 +4,6 @@ A seed is a cluster and two rounds. Each round has its own keys and channels, an
 fault. A third gateway, which is never killed, records all messages and reads the final values.
 """
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from functools import partial
 from random import Random

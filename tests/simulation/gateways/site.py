@@ -1,7 +1,5 @@
 """Redis gateways on a simulated cluster, and connections to them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets

@@ -1,7 +1,5 @@
 """Blocked clients are served in the order of their arrival, however pops and pushes interleave."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """No client's cache stays stale, whatever the faults. `make chaos-gateways` runs all seeds."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.gateways.caches import JUDGED_MIN, run_seed

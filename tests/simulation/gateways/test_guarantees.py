@@ -1,7 +1,5 @@
 """Guarantees of docs/use/redis.md that need a certain order of events."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.client.txn.large import pieces

@@ -1,7 +1,5 @@
 """Several gateways on a simulated cluster look like one Redis."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,8 +1,6 @@
 """On a healthy cluster, every command that does not block by its nature gets a reply, whatever the
 nodes' settings and limits are."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from functools import partial
 

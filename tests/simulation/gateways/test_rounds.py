@@ -3,8 +3,6 @@
 `make chaos-gateways` runs all seeds. To replay a failure, run its test with `-m ''`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.gateways.rounds import run_seed

@@ -1,7 +1,5 @@
 """CLIENT TRACKING beside the other features of the gateway, on a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

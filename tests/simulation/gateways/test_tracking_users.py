@@ -1,7 +1,5 @@
 """Client tracking tells a user only what the user's role may read."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import AsyncClient

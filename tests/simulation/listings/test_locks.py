@@ -1,7 +1,5 @@
 """`locks` lists exactly what programs hold, by reads alone, and moves no large value."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """`match` gives what filtering a whole scan would, and the values that do not match stay put."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """A clone of all volumes runs as a second cluster, with the id and the addresses of the first."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.careless.site import a_site

@@ -1,7 +1,5 @@
 """Which copy a recovery keeps if two older volumes have gone on without the newest one."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager
 

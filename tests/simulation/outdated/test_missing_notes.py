@@ -1,7 +1,5 @@
 """Rollbacks after which the nodes' notes are incomplete, or are from another recovery."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.client.admin.access import UserManager

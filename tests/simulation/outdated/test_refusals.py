@@ -1,7 +1,5 @@
 """An outdated copy of a node's data takes no part, so that no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

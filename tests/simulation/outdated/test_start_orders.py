@@ -5,8 +5,6 @@ rollback, or both. `kvstore recover --rolled-back` asks which branch to keep onl
 written, and every acknowledged write is then in the cluster or in a file that the plan names.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import combinations, count, permutations, product

@@ -1,7 +1,5 @@
 """Every public call on keys is made under faults, by a workload whose history is judged."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 

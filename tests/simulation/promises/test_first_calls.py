@@ -3,8 +3,6 @@
 The judge must accept any conflict and any timeout, so it cannot see what a fault has left behind.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import pytest

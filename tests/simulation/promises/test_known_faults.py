@@ -1,7 +1,5 @@
 """Faults of release 0.11.0, planted again: random runs find each without a script."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

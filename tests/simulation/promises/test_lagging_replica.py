@@ -3,8 +3,6 @@
 In random runs, replicas catch up too soon to expose a read that asks for too little.
 """
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Requests that arrive long after they were sent, and clients that know nothing of the past."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import OutcomeUnknown, Put

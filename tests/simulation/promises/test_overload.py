@@ -1,7 +1,5 @@
 """Which calls an overload holds back, and for how long, at nodes that issue no tickets."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

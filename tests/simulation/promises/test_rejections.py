@@ -1,7 +1,5 @@
 """A rejected transaction has read everything, including the rejected key, at one moment."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The time for which a node's machine was suspended counts towards the age of its stale reads."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore import KVStoreError, Stale

@@ -5,8 +5,6 @@ The model has the value of each key, the TTL under `(TTL, key)`, and the highest
 `(FENCE, hash tag)`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from math import inf
 

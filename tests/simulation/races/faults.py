@@ -3,8 +3,6 @@
 A fault is a generator that injects it, yields a description, and heals it at `until_s`.
 """
 
-from __future__ import annotations
-
 
 def late_message(_episode, message, until_s):
     """A request may thus arrive after its call has timed out."""

@@ -1,7 +1,5 @@
 """The Redis commands that a race may name. They use the same keys as the calls of calls.py."""
 
-from __future__ import annotations
-
 from math import inf
 
 from kvstore import OutcomeUnknown, Unavailable

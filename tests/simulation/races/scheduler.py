@@ -4,8 +4,6 @@ Each waits in a pool. One at a time is drawn by weight, and Raft and the disks t
 that it causes. Raft's own messages pass at once, unless a fault holds them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass

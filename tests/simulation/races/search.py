@@ -7,8 +7,6 @@ nodes. The seed decides the placement of the keys, which keys exist, the order o
 Name only the calls that an invariant is about. With many kinds of call, the right ones rarely meet.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Searches for a serial order of concurrent steps, in which each gets its result from a dict."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from math import inf

@@ -3,8 +3,6 @@
 `make chaos-races` runs more seeds. To replay a failure, run its test with `-m ''`.
 """
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

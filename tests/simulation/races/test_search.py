@@ -1,7 +1,5 @@
 """The race search replays, and explains a failure."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.judge.finding import Violation

@@ -1,7 +1,5 @@
 """The search for a serial order agrees with trying all orders."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import combinations, permutations
 from math import inf

@@ -1,7 +1,5 @@
 """Helpers to take a snapshot step by step, and to inspect the nodes between steps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from kvstore import AsyncClient

@@ -1,7 +1,5 @@
 """A node without prepared transactions opens its views as soon as it has paused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

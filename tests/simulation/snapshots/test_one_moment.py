@@ -1,7 +1,5 @@
 """The rules that make all views of a snapshot show one moment (docs/internals/protocols.md)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

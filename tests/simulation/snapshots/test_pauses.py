@@ -1,7 +1,5 @@
 """What snapshots cost writers. Simulated processors are free, so this measures only waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Programs that each make one kind of call in a loop, and record how long every call takes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from itertools import count

@@ -1,7 +1,5 @@
 """The planned operations. Each returns once the cluster has settled again."""
 
-from __future__ import annotations
-
 from kvstore.client.admin.backup import snapshot_events
 from kvstore.client.admin.stopping import StopCheck
 from kvstore.cluster.ids import group_of

@@ -1,7 +1,5 @@
 """No planned operation makes a call wait for an election timeout."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from itertools import product
 

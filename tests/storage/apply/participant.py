@@ -1,7 +1,5 @@
 """A partition in memory that takes the steps of two-phase commit."""
 
-from __future__ import annotations
-
 from kvstore.codec.change import ChangeStatus, decode_change_result
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import (

@@ -1,7 +1,5 @@
 """A partition in memory, and builders for the operations that it applies."""
 
-from __future__ import annotations
-
 from struct import pack
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What applying the log does to a partition."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 

@@ -1,7 +1,5 @@
 """What changes, transactions and expiry do to a partition."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A log yields the same bytes however it is split into rounds, and whatever interrupts them."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

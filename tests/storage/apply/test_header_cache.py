@@ -1,7 +1,5 @@
 """The cache of record headers."""
 
-from __future__ import annotations
-
 from hypothesis import example, given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The meta group's state: the cluster map, as of the applied index."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, PartitionId, ReplicaId, Term

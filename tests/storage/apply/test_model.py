@@ -4,8 +4,6 @@ Apply never raises, a prepared part is applied as it was promised, and equal log
 however they are split into rounds. KVSTORE_MODEL_EXAMPLES=N draws more logs.
 """
 
-from __future__ import annotations
-
 import os
 from random import Random
 

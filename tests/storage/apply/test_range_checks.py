@@ -1,7 +1,5 @@
 """How a partition validates and locks the ranges that a transaction has read."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

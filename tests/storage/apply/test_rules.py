@@ -1,7 +1,5 @@
 """No entry stops a replica, and entries without a rules version keep their meaning from 0.2.0."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.codec.change import Action, ChangeStatus, decode_change_result

@@ -1,7 +1,5 @@
 """The fast path for plain puts and deletes gives the results and bytes of the general path."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from hypothesis import HealthCheck, Phase, example, given, settings

@@ -1,7 +1,5 @@
 """Commands keep few large values in memory, and give the same results as if they kept all."""
 
-from __future__ import annotations
-
 import tracemalloc
 from random import Random
 from unittest.mock import Mock

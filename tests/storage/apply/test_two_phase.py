@@ -1,7 +1,5 @@
 """What the steps of two-phase commit do to one participating partition."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Fills an engine, and reads all that it holds."""
 
-from __future__ import annotations
-
 from kvstore.server.storage.engine.engine import Engine
 
 HUGE = 1 << 40

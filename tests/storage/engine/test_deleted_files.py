@@ -1,7 +1,5 @@
 """An engine whose files were all deleted stays open, because it may hold the last copy."""
 
-from __future__ import annotations
-
 from kvstore.server.storage.engine.rocks_errors import operating_error
 from kvstore.system.file_errors import Shortage
 

@@ -1,7 +1,5 @@
 """The engine contract: one suite for RocksDB and the in-memory engine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from threading import Thread
 

@@ -1,7 +1,5 @@
 """The engine's key encoding. It is stored on disk, so it must never change."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """The in-memory engine beyond the shared suite: a crash loses unflushed data, as on a disk."""
 
-from __future__ import annotations
-
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from tests.storage.engine.contents import everything, put_all
 

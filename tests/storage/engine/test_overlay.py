@@ -1,7 +1,5 @@
 """An overlay reads like an engine that got the same writes, and leaves its base unchanged."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

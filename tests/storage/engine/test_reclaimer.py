@@ -1,7 +1,5 @@
 """The space of deleted keys is reclaimed at a bounded cost. Time is virtual."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

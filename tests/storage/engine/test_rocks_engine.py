@@ -1,7 +1,5 @@
 """RocksDB beyond the shared suite: files, corruption, locks and process crashes."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os

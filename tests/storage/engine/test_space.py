@@ -1,7 +1,5 @@
 """The real engine's tables follow the live data, however values leave. Time is virtual."""
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable, Iterator

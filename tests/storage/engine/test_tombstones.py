@@ -1,7 +1,5 @@
 """Scans return the stored keys at a cost that does not depend on how many keys were deleted."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The history of changes that a partition keeps, and the events that watchers read from it."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import GroupId

@@ -1,7 +1,5 @@
 """Packing the sessions of idle clients saves memory, and changes no stored result."""
 
-from __future__ import annotations
-
 import tracemalloc
 from random import Random
 

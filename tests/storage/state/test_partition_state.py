@@ -1,7 +1,5 @@
 """Reads of a partition's state: gets, scans, views and fingerprints."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

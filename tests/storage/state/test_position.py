@@ -1,7 +1,5 @@
 """The applied position of a group, and the quarantine of its state."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term

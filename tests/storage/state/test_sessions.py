@@ -1,7 +1,5 @@
 """A retried command is applied at most once, whatever happened to its client's session."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 

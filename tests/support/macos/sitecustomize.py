@@ -3,8 +3,6 @@
 Python runs this file at startup if its folder is in PYTHONPATH.
 """
 
-from __future__ import annotations
-
 import ctypes.util  # noqa: F401 - Debian's Python lacks the part that it imports on macOS
 import errno
 import os

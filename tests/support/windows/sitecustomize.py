@@ -3,8 +3,6 @@
 Python runs this file at startup if its folder is in PYTHONPATH.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

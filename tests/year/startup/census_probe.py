@@ -1,7 +1,5 @@
 """Counts what a process holds, from the inside."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """Notes which keys of a prefix have changed, by watching them in the background."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -26,8 +26,6 @@ changes themselves shows states that never existed, even if it keeps transaction
 effect in one partition can arrive before its cause in another.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace

@@ -7,8 +7,6 @@ A position includes a few recent keys with their revisions. They reveal a rollba
 writes have reused the lost revisions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final

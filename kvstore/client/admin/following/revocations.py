@@ -8,8 +8,6 @@ A right that reaches beyond the prefix, such as the admin flag, cannot be split.
 from a user whose tokens all came from the source, and what the source still allows of it stays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ knows better. But the copy keeps the nodes' watermarks (cluster/watermarks.py), 
 notes those of a majority of each partition's replicas, so any later majority includes one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import partial

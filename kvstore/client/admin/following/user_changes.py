@@ -12,8 +12,6 @@ No change ever gives a login of the source a right that it lacks there. So a pla
 changes that are safe now, and the caller plans again until nothing is left.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

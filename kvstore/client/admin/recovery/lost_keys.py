@@ -1,7 +1,5 @@
 """Names the keys whose writes each choice of a recovery would lose (cluster/branches.py)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress

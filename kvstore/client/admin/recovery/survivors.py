@@ -4,8 +4,6 @@ A survivor's cluster map may be old. So the search asks the endpoints, the nodes
 and every node that has called a survivor, until no report names a new address.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ A renewal lasts 3 s, or up to 10 s on a slow link. If a commit with quick steps 
 ends 3.5 s after the last response or transferred byte.
 """
 
-from __future__ import annotations
-
 from asyncio import Future, TimerHandle
 from contextlib import suppress
 from math import inf

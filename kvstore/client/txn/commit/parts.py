@@ -1,7 +1,5 @@
 """A transaction's part in each partition, and the size limits of these parts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache

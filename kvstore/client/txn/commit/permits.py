@@ -10,8 +10,6 @@ it would lock the written keys, and apply the writes only after the call has ret
 could not return its revision, and concurrent updates of a key would fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 from asyncio import Future
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A resolve is a background write. If a caller writes to its partition while it is
 ahead of that write. Both then share a log entry, and the keys are unlocked before the write runs.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher

@@ -8,8 +8,6 @@ resolves piggyback on its next writes, which saves messages and log entries.
 If the client dies in between, the nodes finish or abort the transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from asyncio import Future, gather

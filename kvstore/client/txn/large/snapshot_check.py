@@ -4,8 +4,6 @@ If a snapshot shows everything as the transaction has read it, the transaction t
 moment of that snapshot. Unlike a commit, this locks no key.
 """
 
-from __future__ import annotations
-
 from asyncio import get_running_loop
 from collections.abc import Sequence
 from itertools import starmap

@@ -1,7 +1,5 @@
 """Opens and saves the collection under a key."""
 
-from __future__ import annotations
-
 from kvstore.gateways.redis.core.layout import ValueType
 from kvstore.gateways.redis.core.transaction import RedisTransaction
 from kvstore.gateways.redis.structures.structure import RedisCollection

@@ -1,7 +1,5 @@
 """Parses the arguments that commands of several types have in common."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 

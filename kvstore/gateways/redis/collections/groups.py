@@ -1,7 +1,5 @@
 """Lists the groups of Redis commands that this package defines."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.collections import (

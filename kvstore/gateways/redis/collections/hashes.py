@@ -1,7 +1,5 @@
 """The commands on hashes."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The commands that read and edit lists. The push and pop commands are in `queues`."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Final
 

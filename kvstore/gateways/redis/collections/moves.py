@@ -1,7 +1,5 @@
 """The commands that rename, copy or move a value of any type, with its pages and its TTL."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.collections.access import root_location

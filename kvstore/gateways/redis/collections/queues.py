@@ -1,7 +1,5 @@
 """The commands that push to and pop from the ends of lists."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

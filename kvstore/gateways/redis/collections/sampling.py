@@ -1,7 +1,5 @@
 """Scans and random samples, shared by hashes, sets and sorted sets."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple

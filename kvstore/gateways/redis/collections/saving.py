@@ -1,7 +1,5 @@
 """Saves a collection together with the keyspace events of its change."""
 
-from __future__ import annotations
-
 from kvstore.gateways.redis.collections.access import save
 from kvstore.gateways.redis.core.layout import ValueType
 from kvstore.gateways.redis.core.transaction import RedisTransaction

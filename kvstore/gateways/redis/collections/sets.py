@@ -1,7 +1,5 @@
 """The commands on sets."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 Members are compared by their own values, or by the values of other keys (BY).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Unions, intersections and differences of sorted sets. Sets count as having scores of 1."""
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Awaitable, Callable, Collection

@@ -1,7 +1,5 @@
 """The commands on ranges of sorted sets: by rank, by score or by member."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """The commands on single members of sorted sets, and the pop commands."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import Final

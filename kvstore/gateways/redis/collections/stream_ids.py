@@ -1,7 +1,5 @@
 """Parses and formats the ids of stream entries."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

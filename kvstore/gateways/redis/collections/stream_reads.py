@@ -1,7 +1,5 @@
 """The commands that read streams."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, NamedTuple
 

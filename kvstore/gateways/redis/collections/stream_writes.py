@@ -1,7 +1,5 @@
 """The commands that change streams."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

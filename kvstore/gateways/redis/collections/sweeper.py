@@ -5,8 +5,6 @@ Restores and mirrors bring deleted collections back, so each delete is part of a
 checks again that the pages are unused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

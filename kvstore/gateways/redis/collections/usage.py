@@ -1,7 +1,5 @@
 """MEMORY USAGE, which estimates the space that a key takes in the cluster."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.collections.access import load

@@ -1,7 +1,5 @@
 """The commands that treat a string as an array of bits. Bit 0 is the highest bit of byte 0."""
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 They scan the cluster outside the transaction, and merge in what the transaction has written.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from math import inf

@@ -1,7 +1,5 @@
 """The commands that set and report TTLs. They use the cluster's native TTLs."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

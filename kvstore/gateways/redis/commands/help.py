@@ -1,7 +1,5 @@
 """The HELP subcommand of each command that has subcommands."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

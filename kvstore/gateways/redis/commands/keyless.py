@@ -1,7 +1,5 @@
 """The keyless commands that are allowed in transactions and scripts."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

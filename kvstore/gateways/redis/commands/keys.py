@@ -1,7 +1,5 @@
 """The commands on single keys of any type."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.core.command import ALL_KEYS, CommandFlag, CommandGroup

@@ -1,7 +1,5 @@
 """LCS: the longest common subsequence of two strings."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup

@@ -1,7 +1,5 @@
 """The Redis commands that the gateway lacks. Calling one gives an error that names its topic."""
 
-from __future__ import annotations
-
 from typing import Final
 
 TOPICS: Final = {

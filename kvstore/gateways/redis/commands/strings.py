@@ -1,7 +1,5 @@
 """The commands on strings and counters."""
 
-from __future__ import annotations
-
 import asyncio
 from fractions import Fraction
 from functools import partial

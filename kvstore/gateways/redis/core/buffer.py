@@ -4,8 +4,6 @@ Many commands may share the transaction. So the buffer keeps only the last write
 can undo the writes of a command that fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Declares Redis commands, groups them by topic, and finds the command that a request names."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

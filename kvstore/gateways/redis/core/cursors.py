@@ -5,8 +5,6 @@ resumes. So the cursor is a hash of that key. The key itself is stored in the cl
 hash, where every gateway can find it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

@@ -6,8 +6,6 @@ goes on, perhaps by deleting the key. As on one Redis, the old write must take e
 or never.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Supervises the gateway's lasting watches: starts them, repeats them, and stops them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial

@@ -1,7 +1,5 @@
 """The glob patterns of KEYS, SCAN and PSUBSCRIBE, which may be longer than those of scans."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

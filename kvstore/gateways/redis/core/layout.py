@@ -17,8 +17,6 @@ A string is stored as it is. Any other value is `MARKER`, a byte for its type, a
 string that itself begins with `MARKER` is stored in that form too.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final

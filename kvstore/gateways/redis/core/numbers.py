@@ -1,7 +1,5 @@
 """Parses and formats numbers exactly as Redis does. Parsers raise RedisError."""
 
-from __future__ import annotations
-
 import math
 import re
 from fractions import Fraction

@@ -1,7 +1,5 @@
 """What commands report to client tracking (tracking/)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Iterable, Mapping
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """Starts the watches that a command would like, but that a cluster without history lacks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import aclosing

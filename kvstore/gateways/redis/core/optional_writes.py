@@ -4,8 +4,6 @@ The command works without the write. So it is not refused, and hardly delayed, i
 write, or the cluster is read-only or short of space.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

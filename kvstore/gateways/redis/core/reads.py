@@ -4,8 +4,6 @@ A value comes from a leader, from a snapshot, or from the user's recent values. 
 command has used are checked, not those that were fetched in vain.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final

@@ -8,8 +8,6 @@ resolve, and a rollback of volumes can reuse them. Comparing values needs neithe
 longer log entry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import OrderedDict

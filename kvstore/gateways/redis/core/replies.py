@@ -14,8 +14,6 @@
 | `VerbatimString` | bulk string | verbatim string |
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """One gateway user's access to the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import defaultdict

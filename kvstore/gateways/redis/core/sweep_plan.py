@@ -1,7 +1,5 @@
 """What a gateway knows about where unused pages may be, so that its sweeper need not search."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from operator import itemgetter

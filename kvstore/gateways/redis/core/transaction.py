@@ -5,8 +5,6 @@ used, not all that a script declared, and its timeout can fit its size. It commi
 nothing, because a majority confirms its reads only then.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The circles and boxes of searches, and the ranges of scores that cover them."""
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

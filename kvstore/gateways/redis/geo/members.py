@@ -1,7 +1,5 @@
 """The geo commands that add members and look them up."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.collections.access import load

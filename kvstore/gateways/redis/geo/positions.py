@@ -5,8 +5,6 @@ the members in a cell of any coarser grid have consecutive scores. The constants
 which makes scores and distances equal.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

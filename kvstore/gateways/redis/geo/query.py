@@ -1,7 +1,5 @@
 """Parses the arguments of GEOSEARCH, GEORADIUS and their variants."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.core.numbers import parse_float, parse_int

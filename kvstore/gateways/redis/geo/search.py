@@ -1,7 +1,5 @@
 """GEOSEARCH, GEORADIUS and their variants, which find the members in an area."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """PFADD, PFCOUNT and PFMERGE."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

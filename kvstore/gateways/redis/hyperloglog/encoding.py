@@ -11,8 +11,6 @@ register into six bits, starting at the lowest bit. The sparse encoding (1) has 
 ```
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import Final

@@ -4,8 +4,6 @@ The registers are a byte string with one byte for each. The estimator is from Ot
 cardinality estimation algorithms for HyperLogLog sketches" (2017).
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from typing import Final

@@ -1,7 +1,5 @@
 """Counts expired keys for INFO. That takes a watch, which runs only while a tool polls."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

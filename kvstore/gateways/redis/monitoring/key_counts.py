@@ -4,8 +4,6 @@ The cluster keeps no counts, so they take scans. Small databases are scanned for
 Otherwise the last counts are reused until they are many times as old as they took to make.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Coroutine

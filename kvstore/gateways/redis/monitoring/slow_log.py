@@ -1,7 +1,5 @@
 """The slow log: the latest commands that took long."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections import deque

@@ -5,8 +5,6 @@ check the same rights as for the keys (`KeyLayout.private_channel`). A cluster t
 login stores both among the shared channels, under the same names.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterator, Sequence

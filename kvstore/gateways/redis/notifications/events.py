@@ -1,7 +1,5 @@
 """Publishes the keyspace events of commands, in the transaction of their writes."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Observes whether the keys of commands exist: for hits and misses, `keymiss` and `new`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from dataclasses import replace
 from functools import partial

@@ -6,8 +6,6 @@ them. Each poll first asks what the user may read and write, because a refused r
 in the audit log as the user's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Callable, Coroutine, Iterable

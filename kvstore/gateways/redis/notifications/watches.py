@@ -1,7 +1,5 @@
 """Watches a changing set of prefixes, such as the databases that a user may read."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """EVAL, EVALSHA, their read-only forms, and SCRIPT."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Converts between Redis replies and Lua-shaped Python values, by the rules of Redis."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -13,8 +13,6 @@ marker script without a TTL, which SCRIPT FLUSH deletes.
 Reading a script inside its transaction would add a partition to every commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Container
 from contextlib import suppress

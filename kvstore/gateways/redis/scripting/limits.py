@@ -1,7 +1,5 @@
 """The limits of scripts. docs/reference/limits.md lists them, with what happens beyond each."""
 
-from __future__ import annotations
-
 from typing import Final
 
 CPU_S_MAX: Final = 2.0

@@ -5,8 +5,6 @@ compiled. The worker answers with tuples that begin with a `WorkerMessageKind`. 
 same Python.
 """
 
-from __future__ import annotations
-
 import marshal
 from enum import IntEnum
 from typing import Any, Final

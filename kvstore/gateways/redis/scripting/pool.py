@@ -6,8 +6,6 @@ Each run gets a new Lua state, which costs about 0.3 ms, is prepared while the w
 avoids patching Lua for read-only tables.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

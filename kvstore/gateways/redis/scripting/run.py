@@ -1,7 +1,5 @@
 """One run of a script: serves the worker's requests in the script's transaction."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import structlog

@@ -1,7 +1,5 @@
 """A script's text, and what its first line declares."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final, NamedTuple, Self
 

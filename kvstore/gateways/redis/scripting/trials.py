@@ -5,8 +5,6 @@ together when it ends. If all were absent, the run stands. Otherwise it was only
 and its errors are discarded, and the script runs again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

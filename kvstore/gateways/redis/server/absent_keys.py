@@ -4,8 +4,6 @@ An absent key has no revision, so only the history of its partition shows that i
 deleted again, as a lock is.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from itertools import batched

@@ -4,8 +4,6 @@ Sharing a transaction must never change a command's result or its order. So the 
 the other, and the blocked commands that a job wakes run right after it, as in Redis.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from operator import attrgetter

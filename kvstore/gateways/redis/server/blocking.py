@@ -7,8 +7,6 @@ scheduler then runs a transaction that only serves. Either way, no element is de
 A separate attempt after each push would cost a commit, and later commands could overtake it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """One client's socket: reads requests, runs them in order, and applies backpressure."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """Runs GET and a plain SET as single operations of the cluster, without a transaction."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

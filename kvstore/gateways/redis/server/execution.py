@@ -1,7 +1,5 @@
 """Runs the requests of a connection in order, and turns every outcome into a reply."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -6,8 +6,6 @@ closing the connection would lose as many jobs. So only errors that waiting cann
 client that is still there.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

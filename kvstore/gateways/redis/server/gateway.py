@@ -1,7 +1,5 @@
 """The gateway server: accepts connections, and shuts down without interrupting commands."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """A job: the commands of one connection that run together in a transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Mapping, Sequence

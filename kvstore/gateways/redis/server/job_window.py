@@ -14,8 +14,6 @@ connection then submits it again, at the end of the queue. Each connection has o
 the limit on connections bounds the queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

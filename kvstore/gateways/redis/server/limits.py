@@ -1,7 +1,5 @@
 """The gateway's own limits. docs/reference/limits.md lists them, with what happens beyond each."""
 
-from __future__ import annotations
-
 from typing import Final
 
 REQUEST_BYTES_MAX: Final = 64 << 20

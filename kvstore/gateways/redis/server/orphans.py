@@ -4,8 +4,6 @@ A client that times out connects again, and goes on. One Redis would have run it
 then, so the new commands must not overtake that one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Parses requests: arrays of bulk strings, and inline commands. RESP2 and RESP3 share both."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

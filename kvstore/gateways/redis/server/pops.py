@@ -4,8 +4,6 @@ A worker such as Celery's pops a job, and then records it with another command, 
 connection. If the gateway closed its connections between the two, the job would be lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import suppress

@@ -12,8 +12,6 @@ a conflict retries at once. The one that wins pauses before its next transaction
 so that the gateways take turns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """The state of one connection, and the state that all connections of a gateway share."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

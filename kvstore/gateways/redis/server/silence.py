@@ -1,7 +1,5 @@
 """Tells a client's silence from a busy gateway's delay in reading its socket."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A gateway's counters, for INFO and for its metrics."""
 
-from __future__ import annotations
-
 import copy
 import secrets
 import time

@@ -4,8 +4,6 @@ In Redis, next to no time passes between two such commands. Here each takes a ro
 end of its stream, and an entry that was added in between would be skipped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Final

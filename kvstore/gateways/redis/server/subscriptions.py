@@ -9,8 +9,6 @@ All pub/sub channels share one partition and one watch. Redis delivers messages 
 programs rely on that. One partition can accept more messages than a gateway can deliver.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -4,8 +4,6 @@ The gateway opens a separate kvstore client for each login token, so that the no
 user's permissions for every command.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """XGROUP, which creates and removes consumer groups and consumers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.collections.access import load

@@ -1,7 +1,5 @@
 """XCLAIM and XAUTOCLAIM, which move pending entries to another consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """XREADGROUP and XACK, which deliver entries to consumers and acknowledge them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Final
 

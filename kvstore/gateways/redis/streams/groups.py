@@ -4,8 +4,6 @@ Groups and consumers are identified by digests of their names, so all keys of a 
 length. docs/internals/format-collections.md describes the bytes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Mapping
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """XINFO and XPENDING, which describe a stream and its consumer groups."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from kvstore.gateways.redis.collections.access import load

@@ -1,7 +1,5 @@
 """Finds the consumer group that a command names, with the errors that Redis gives."""
 
-from __future__ import annotations
-
 from kvstore.gateways.redis.collections.access import load
 from kvstore.gateways.redis.core.replies import RedisError, decode_text
 from kvstore.gateways.redis.core.transaction import RedisTransaction

@@ -4,8 +4,6 @@
 make it unknown, in the same cases as in Redis 7.0. The lag is counted in the stream's tree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

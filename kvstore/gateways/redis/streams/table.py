@@ -1,7 +1,5 @@
 """A sorted table with keys of one length, stored in a B+ tree."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final
 

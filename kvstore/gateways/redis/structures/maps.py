@@ -1,7 +1,5 @@
 """Hashes and sets, whose entries are sorted by a hash of the member."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import ClassVar, Final
 

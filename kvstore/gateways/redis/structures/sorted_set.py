@@ -1,7 +1,5 @@
 """A sorted set: a map from members to scores, and a tree ordered by score and member."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Iterable, Mapping
 from typing import ClassVar, Final

@@ -1,7 +1,5 @@
 """A stream: entries that are sorted by their id."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import ClassVar, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The base class of all collection types, and the simplest type: the list."""
 
-from __future__ import annotations
-
 from typing import ClassVar, Final
 
 from kvstore.gateways.redis.core.layout import ValueType

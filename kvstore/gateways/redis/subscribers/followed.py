@@ -4,8 +4,6 @@ The copy lags by the delay of a watch. PUBLISH can rule that out with one read o
 does so as long as it is called rarely enough for that to cost no throughput.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import aclosing, suppress

@@ -5,8 +5,6 @@ outage, with read-only keys, or on a full disk. Instead, a gateway that finds a 
 whether the cluster accepts writes, and ends the lease once that has been so for a while.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -4,8 +4,6 @@ One task does all the writing, so the subscriptions that arrive during one write
 login without subscribers has no lease, and writes nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import Counter

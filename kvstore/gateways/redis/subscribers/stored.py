@@ -5,8 +5,6 @@ which. Every change to an owner's counts is a transaction that checks and replac
 owner notices if anybody else has changed them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import islice, product

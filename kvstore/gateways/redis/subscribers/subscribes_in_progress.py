@@ -4,8 +4,6 @@ Redis runs commands in their order of arrival, so libraries such as redis-py ret
 without reading the reply. Here, SUBSCRIBE has to ask the cluster first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

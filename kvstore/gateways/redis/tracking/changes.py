@@ -5,8 +5,6 @@ rewrites its root. A watch is *current* while it proves regularly that it has al
 changes. Clients may cache only the keys of current watches, but no read waits for one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Iterable
 from contextlib import aclosing, suppress

@@ -4,8 +4,6 @@ The gateway announces such a write itself, and must not announce its echo as wel
 with NOLOOP would drop what it has just cached.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Dicts that give their memory back, so that the table of tracked keys stays within its budget."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The options of CLIENT TRACKING."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final

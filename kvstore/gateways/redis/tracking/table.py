@@ -10,8 +10,6 @@ value when the reply arrives, so an invalidation that precedes the reply is lost
   at a time. Commands that write a key in one shared transaction overtake each other.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ A retry writes only the pages that have changed, so it is quick enough to commit
 of a busy collection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Bounds the memory and the time that one transaction spends on collections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final

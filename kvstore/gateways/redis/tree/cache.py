@@ -1,7 +1,5 @@
 """The pages that a gateway has read or written recently."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ If only a few pages have changed, they are written as part of the transaction. O
 are written before the transaction commits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

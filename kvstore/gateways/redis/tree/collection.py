@@ -1,7 +1,5 @@
 """Opens the B+ trees of a Redis collection, and saves their changes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The errors of stored collections. Their messages are meant for Redis clients."""
 
-from __future__ import annotations
-
 
 class UnreadableCollection(Exception):
     """A collection's stored root is malformed, or a newer release wrote it."""

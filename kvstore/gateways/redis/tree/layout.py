@@ -4,8 +4,6 @@ Pages are the stored nodes of a collection's tree. The bookkeeping data includes
 all collections. These keys lie in a reserved key range of each Redis database.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import struct

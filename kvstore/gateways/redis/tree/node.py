@@ -1,7 +1,5 @@
 """A node of a counted B+ tree, and its encoding."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 from itertools import accumulate, pairwise

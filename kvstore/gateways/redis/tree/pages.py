@@ -1,7 +1,5 @@
 """The pages that one attempt of a transaction reads and writes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """The root of a collection, which is stored in the value of the collection's key."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 from typing import Final

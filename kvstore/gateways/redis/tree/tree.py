@@ -1,7 +1,5 @@
 """A counted B+ tree: a sequence of byte strings with access by position, or by value if sorted."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """A chaos target made of containers, which run the nodes of a compose file."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Runs the commands of Docker and Compose."""
 
-from __future__ import annotations
-
 import shutil
 import tarfile
 from contextlib import suppress

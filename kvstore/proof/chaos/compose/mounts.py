@@ -1,7 +1,5 @@
 """Gives the nodes of a run mounts through which they cannot change the user's data."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Plans the one network of a run, and checks that no node has a peer outside it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Finds the cluster's initial nodes among the services of a compose file, and their settings."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 Whatever is not listed here stays out, so a new feature of Compose cannot reach the user's data.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path, PurePosixPath

@@ -4,8 +4,6 @@ This needs no compose file. The engine finds containers, networks and volumes by
 label, which the user's own do not have, and the images by the project's name.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Reads the user's compose file, as `docker compose config` of Compose 1.29 or later prints it."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

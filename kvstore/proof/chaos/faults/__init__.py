@@ -3,8 +3,6 @@
 Begin with `fault.py`, the base class.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The base class of all chaos faults."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

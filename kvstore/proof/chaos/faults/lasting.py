@@ -1,7 +1,5 @@
 """Faults between hosts that last: each hurts a minority, so the cluster must keep serving."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Faults of machines: full disks, slow disks, slow CPUs and wrong clocks."""
 
-from __future__ import annotations
-
 from math import log10
 from random import Random
 

@@ -1,7 +1,5 @@
 """Network faults: partitions, slow links and broken connections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from itertools import permutations, product

@@ -1,7 +1,5 @@
 """Faults of processes: nodes are killed, paused, restarted or wiped, or lose power."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Final

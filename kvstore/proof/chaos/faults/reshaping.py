@@ -4,8 +4,6 @@ Each fault begins by adding a new node, and removes that node again at the end. 
 extra node, a three-node cluster would have no node to spare.
 """
 
-from __future__ import annotations
-
 from kvstore.proof.chaos.faults.fault import Fault, InjectedFault
 from kvstore.proof.chaos.target import ClusterPart, NodeState
 

@@ -1,7 +1,5 @@
 """A cable with a delay between two bridges. It runs in user space, as some kernels lack netem."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import tempfile

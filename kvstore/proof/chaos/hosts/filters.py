@@ -1,7 +1,5 @@
 """Packet filters, and the iptables rules that apply them. Runs nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final

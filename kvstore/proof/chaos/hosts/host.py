@@ -1,7 +1,5 @@
 """One host of a test network, and the faults of its own link."""
 
-from __future__ import annotations
-
 import json
 from ipaddress import IPv4Interface
 from typing import Final, NamedTuple

@@ -4,8 +4,6 @@ Every name contains the pid of the process that built the network, so that a lat
 remove what a killed run has left behind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Network

@@ -10,8 +10,6 @@ would otherwise apply to their traffic. The machine's namespace gets only one li
 and no host has a route out. Each zone is a bridge, with a delay line to the core bridge.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterable, Sequence

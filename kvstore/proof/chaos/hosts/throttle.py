@@ -5,8 +5,6 @@ in its own session, out of reach of Ctrl-C and Ctrl-Z. It resumes the process an
 standard input ends, which also happens if the owner is killed.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

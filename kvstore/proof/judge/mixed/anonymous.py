@@ -8,8 +8,6 @@ if each can be met, a single matching meets both (the Mendelsohn-Dulmage theorem
 A batch of deletes takes part once for each key that it reports as deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from math import inf
 

@@ -7,8 +7,6 @@ belong to the same transaction. A delete or touch outside a transaction identifi
 is handled by `anonymous.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 

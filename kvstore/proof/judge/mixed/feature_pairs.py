@@ -1,7 +1,5 @@
 """Counts the pairs of features that concurrent calls used on the same key."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from itertools import combinations_with_replacement, product

@@ -14,8 +14,6 @@ read in a transaction, or a snapshot of the whole cluster, needs no special rule
 of gets that all share one linearization point.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf

@@ -1,7 +1,5 @@
 """A model of what operations do to one key, independent of the real state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple

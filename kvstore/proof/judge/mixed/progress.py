@@ -1,7 +1,5 @@
 """Checks liveness: on a healthy cluster, no caller starves, whatever other callers do."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ Every response counts as a read: a value, an absent key, a failed condition, or 
 nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice

@@ -3,8 +3,6 @@
 It is the reference against which the workload's calls are checked.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace

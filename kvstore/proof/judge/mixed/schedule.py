@@ -6,8 +6,6 @@ cycle. Second, no point must precede, directly or indirectly, a point whose time
 before its own range begins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter

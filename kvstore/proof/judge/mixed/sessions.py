@@ -1,7 +1,5 @@
 """Session guarantees: a client's session read sees all that the client has written or read."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from heapq import heappop, heappush

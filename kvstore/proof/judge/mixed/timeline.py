@@ -1,7 +1,5 @@
 """The sequence of states of one key."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
 from math import inf

@@ -1,7 +1,5 @@
 """Builds each key's timeline from the change stream, and checks each change against its call."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import groupby

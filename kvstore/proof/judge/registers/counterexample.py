@@ -1,7 +1,5 @@
 """Shrinks the history of a non-linearizable key to the few operations that prove it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Decides whether one key's operations have a valid order: by a fast proof, or else by search."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -26,8 +26,6 @@ Three rules simplify the steps before any search, and each preserves the verdict
 3. **Values that no step requires or avoids are merged**, since no step tells them apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

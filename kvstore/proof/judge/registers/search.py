@@ -21,8 +21,6 @@ Registers allow further pruning. None of these rules changes the verdict:
   placed, it also fails after those and further ones were placed (`_VisitedStates`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

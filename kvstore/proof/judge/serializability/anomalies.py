@@ -5,8 +5,6 @@ cycle depends on when transactions began and ended. Without that suffix, no orde
 the responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -10,8 +10,6 @@ leads back in time, from a transaction T to a transaction that ended before T be
 pass finds these paths, by computing the earliest end time reachable from each transaction.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from math import inf

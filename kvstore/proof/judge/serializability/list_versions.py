@@ -4,8 +4,6 @@ The longest read shows the order of all observed appends. Every other read is a 
 a version of the list. Appends that were never read come after all observed ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 
 from kvstore.codec.text import to_cell

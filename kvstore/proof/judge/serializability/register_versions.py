@@ -8,8 +8,6 @@ come before the next write. So version A precedes version B if a transaction tha
 A ended before the start of a transaction that wrote or read B.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

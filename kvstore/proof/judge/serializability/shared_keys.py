@@ -4,8 +4,6 @@ A get, put or append counts as a transaction of one operation, and is checked wi
 that use its key. A key with other kinds of operation is removed from all transactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final

@@ -7,8 +7,6 @@ A transaction without a response counts as committed if and only if a committed 
 writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final

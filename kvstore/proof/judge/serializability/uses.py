@@ -5,8 +5,6 @@ If a transaction's reads contradict each other or its own writes, the transactio
 inconsistent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final

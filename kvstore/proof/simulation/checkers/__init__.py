@@ -4,8 +4,6 @@ Begin with `checker.py`, which defines the hooks. Raft's safety properties are t
 of Ongaro, "Consensus: Bridging Theory and Practice" (2014), called "the dissertation" here.
 """
 
-from __future__ import annotations
-
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.bounds import BoundedHosts, BoundedReplicas, BoundedSessions
 from kvstore.proof.simulation.checkers.checker import Checker, ReplicaChangeDetector, ReplicaChecker

@@ -1,7 +1,5 @@
 """Checks that hosts, replicas and the sessions of partitions do not grow without bound."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, MemberId

@@ -1,7 +1,5 @@
 """The hooks through which checkers observe cluster events and every change of a replica."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Checks that whatever a replica sends, applies or commits is on disk first."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Sequence
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Checks elections: who leads, who votes for whom, and which majorities can decide."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

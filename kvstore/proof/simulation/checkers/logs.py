@@ -1,7 +1,5 @@
 """Checks Raft's safety properties for logs (dissertation 3.2)."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Sequence

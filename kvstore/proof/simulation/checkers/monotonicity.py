@@ -6,8 +6,6 @@ applied index may fall back to what the engine had flushed, and the commit index
 last recorded, because the replica catches up on both after the restart.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index, MemberId, Term

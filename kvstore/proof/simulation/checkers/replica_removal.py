@@ -3,8 +3,6 @@
 Until then, the replica's data may be needed for a majority.
 """
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId, Term
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import ObservedNode, ReplicaChange, ReplicaChecker

@@ -1,7 +1,5 @@
 """Checks what replicas apply, and that clients are told only of applied writes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -5,8 +5,6 @@ receipt) says exactly what it can have seen. A session read must include everyth
 has seen. A stale read must include everything that was acknowledged before the age that it reports.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Sequence
 from typing import Final

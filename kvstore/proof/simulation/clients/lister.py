@@ -3,8 +3,6 @@
 The client library would ask only leaders, and would stop for a while after some refusals.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

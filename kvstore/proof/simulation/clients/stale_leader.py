@@ -4,8 +4,6 @@ Histories rarely show such a read: the key must have changed, and a scan fails a
 partition is unavailable. So this check compares log indexes, partition by partition.
 """
 
-from __future__ import annotations
-
 from kvstore.client.dispatch.read_sections import EMPTY_SCAN
 from kvstore.client.transport.channel import BATCH
 from kvstore.cluster.ids import META_GROUP, partition_of

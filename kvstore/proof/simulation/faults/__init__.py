@@ -23,8 +23,6 @@
   tokens. Within a second, every connected node must enforce the change.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.errors import ConfigurationError

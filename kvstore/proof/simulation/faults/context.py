@@ -1,7 +1,5 @@
 """The `fault` decorator, and the context that every fault function receives."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random

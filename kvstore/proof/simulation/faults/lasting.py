@@ -1,7 +1,5 @@
 """Faults that last. Each hurts one node, so the cluster must keep serving (../lasting.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

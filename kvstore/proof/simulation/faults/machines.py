@@ -1,7 +1,5 @@
 """Faults of one machine: its disk, its engine, its clocks, and its power."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.proof.simulation.faults.context import FaultContext, Undo, fault, no_undo

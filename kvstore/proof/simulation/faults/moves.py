@@ -1,7 +1,5 @@
 """Partition moves. They are not faults, but must succeed while faults occur."""
 
-from __future__ import annotations
-
 import contextlib
 from random import Random
 

@@ -1,7 +1,5 @@
 """Faults of the network and of clients."""
 
-from __future__ import annotations
-
 from kvstore.proof.simulation.faults.context import (
     FaultContext,
     Undo,

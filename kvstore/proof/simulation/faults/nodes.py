@@ -1,7 +1,5 @@
 """Faults of nodes: kills, stops, pauses and data loss."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.proof.simulation.clients.stale_leader import check_reads_at

@@ -1,7 +1,5 @@
 """Nodes join and leave, and settings change. These are not faults, but must succeed among them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING

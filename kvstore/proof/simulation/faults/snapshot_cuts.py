@@ -3,8 +3,6 @@
 Random faults rarely hit a transfer, so these faults wait for one.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Writes keys that are never overwritten, and checks which of them a recovery has kept."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Collection, Iterable

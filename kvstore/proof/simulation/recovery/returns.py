@@ -3,8 +3,6 @@
 Each function leaves the lost nodes either destroyed, or members of the recovered cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final

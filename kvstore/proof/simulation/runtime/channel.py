@@ -1,7 +1,5 @@
 """The client's simulated channel: connections that hang, break and reconnect like gRPC's."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from enum import Enum, auto, unique

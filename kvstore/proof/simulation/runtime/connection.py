@@ -1,7 +1,5 @@
 """A client's simulated connection: calls that share two sockets, watched by the real keep-alive."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The CPU time of a simulated node, and a quota on it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import ceil
 from typing import Final

@@ -13,8 +13,6 @@ limited space (`capacity_bytes`). As on Linux, a failed sync discards the pendin
 sync succeeds without saving them.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import posixpath

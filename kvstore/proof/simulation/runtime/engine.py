@@ -1,7 +1,5 @@
 """The engine of a simulated node, which can stall writes and be silently damaged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Final

@@ -5,8 +5,6 @@ jumps to the next event. Events that are due at the same time run in the order i
 scheduled, so the seed alone determines a run.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

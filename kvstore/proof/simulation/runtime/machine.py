@@ -1,7 +1,5 @@
 """A simulated machine: a name on the network, a clock, and one process at a time."""
 
-from __future__ import annotations
-
 from enum import Enum, auto, unique
 from functools import partial
 from random import Random

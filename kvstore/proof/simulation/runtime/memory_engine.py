@@ -1,7 +1,5 @@
 """The in-memory engine: for tests and simulation, and the reference for the RocksDB engine."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Sequence
 from threading import Lock

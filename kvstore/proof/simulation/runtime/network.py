@@ -9,8 +9,6 @@ Both kinds first pass a socket (`sockets.py`), which a `Route` may hold up: by a
 packet loss, or by an MTU black hole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise

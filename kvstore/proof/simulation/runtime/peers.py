@@ -1,7 +1,5 @@
 """The links between simulated nodes: message batches on streams that can break."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial

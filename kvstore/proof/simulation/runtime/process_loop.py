@@ -5,8 +5,6 @@ dropped) or given a clock with a different rate. Its code notices no more of thi
 process. Existing virtual-time loops (looptime, aiotools) have a single clock and no processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

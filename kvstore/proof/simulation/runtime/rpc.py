@@ -5,8 +5,6 @@ or fails. A deadline ends it on both sides. A handler is cancelled if the caller
 arrives. A lost connection fails all of its calls, whether or not they took effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The cache is as unreliable as the engine's contract allows. Any key may miss at 
 after it was read, and any page may end after its first key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random

@@ -5,8 +5,6 @@ black hole, bytes leave in slices, in order, and a slice that is not acknowledge
 follow. `network.py` then decides when a message that has left arrives.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

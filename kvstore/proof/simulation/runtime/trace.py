@@ -3,8 +3,6 @@
 Two runs of one seed are identical if their hashes are equal.
 """
 
-from __future__ import annotations
-
 import json
 import traceback
 from collections import deque

@@ -1,7 +1,5 @@
 """The threads of a simulated node: one writes the commit log, the other flushes the engine."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Calls that write several keys, each at a moment of its own."""
 
-from __future__ import annotations
-
 from kvstore.codec.locks import Fence
 from kvstore.errors import BatchFailed, KVStoreError
 from kvstore.proof.judge.call import AccessAction, AtomicScope, Feature, KeyAccess, MixedCall

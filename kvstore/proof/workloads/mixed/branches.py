@@ -4,8 +4,6 @@ Each branch is recorded as a call of its own, which begins with the outcome of t
 selects the branch. The call of the branch that has not run is left without accesses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ The workload checks that operations finish within a time limit. That limit holds
 healthy cluster with idle processors, so the workload runs in simulation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A caller that uses only the plain calls of the gRPC service `KV`, as docs/use/grpc.md says."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final

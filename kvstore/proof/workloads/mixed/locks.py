@@ -1,7 +1,5 @@
 """Takes locks, and writes with the fences of their current and former holders."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The mixed workload's reads at every consistency level, and its scans and backups."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, suppress
 from typing import Any, Final

@@ -4,8 +4,6 @@ Each is recorded as one call that reads all its keys at one moment, at the revis
 reports.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from typing import Final

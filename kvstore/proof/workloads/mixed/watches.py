@@ -1,7 +1,5 @@
 """The mixed workload's watches, and the recording of the change stream used for judging."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import aclosing

@@ -4,8 +4,6 @@ The engine writes a little when it opens, so it cannot open on a full disk. The 
 while there is space, and removed before anything is opened.
 """
 
-from __future__ import annotations
-
 import posixpath
 from contextlib import closing
 from typing import Final

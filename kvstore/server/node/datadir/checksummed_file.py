@@ -4,8 +4,6 @@ The checksum is computed the same way in all formats, so damage is distinguishab
 format.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 from contextlib import closing

@@ -5,8 +5,6 @@ the damage is found. It remains, across any number of restarts, until the node h
 with empty data under that id (docs/internals/format-data-directory.md).
 """
 
-from __future__ import annotations
-
 import posixpath
 from dataclasses import dataclass
 from typing import Final

@@ -5,8 +5,6 @@ discarding damaged data. Each incarnation has a random id, which is durable befo
 any peer. `directory_layout.py` lists the files.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable, Mapping
 from dataclasses import replace

@@ -13,8 +13,6 @@ set-aside/  log/ and engine/ of the previous incarnation; data that a recovery r
 A node begins a new *incarnation*, with a new random id, whenever it starts without data.
 """
 
-from __future__ import annotations
-
 import posixpath
 from dataclasses import dataclass
 from typing import Final

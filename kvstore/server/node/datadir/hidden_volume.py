@@ -5,8 +5,6 @@ the engine still creates that inner volume, and the data go with the container. 
 stay, because containers without any mount keep their data in it through an upgrade.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

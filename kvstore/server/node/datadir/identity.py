@@ -1,7 +1,5 @@
 """The IDENTITY file, which names a directory's owner (docs/internals/format-data-directory.md)."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, field

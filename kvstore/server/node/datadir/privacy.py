@@ -1,7 +1,5 @@
 """Makes a data directory private to the node's user, even after a copy or restore."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

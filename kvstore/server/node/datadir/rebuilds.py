@@ -6,8 +6,6 @@ start until it gets another disk. The count resets after some hours without dama
 ticks of the running node rather than by the wall clock.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import structlog

@@ -5,8 +5,6 @@ that froze the node. Later it also holds the plan that the node has to carry out
 (docs/internals/format-data-directory.md).
 """
 
-from __future__ import annotations
-
 import base64
 import posixpath
 from dataclasses import dataclass

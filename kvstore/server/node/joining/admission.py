@@ -1,7 +1,5 @@
 """Asks the cluster for a replica id: once to join, and again if the data are lost or damaged."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from random import Random

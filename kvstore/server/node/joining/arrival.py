@@ -3,8 +3,6 @@
 The arriving node asks for these facts itself, so its decision needs no feature level.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@ A joining node records `log_pending` instead of creating its log first, because 
 a log without a cluster id for a founder's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import posixpath
 from collections.abc import Iterable

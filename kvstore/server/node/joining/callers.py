@@ -4,8 +4,6 @@ Such a node accepts no peer. But a caller may hold data that neither the node's 
 cluster map know of, and that must be found before a cluster is founded or recovered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace

@@ -5,8 +5,6 @@ with a warning. A node refuses to start if a copy of its data is in use elsewher
 and the map does not list it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final

@@ -14,8 +14,6 @@ takes two steps:
 Meanwhile the node refuses every call, with a message that tells the others which step it is in.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from enum import Enum, auto

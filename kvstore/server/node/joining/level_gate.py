@@ -4,8 +4,6 @@ A cluster is founded at the level of the initial nodes that run, so one that sta
 an older release. Its peers refuse its messages, but it would still accept theirs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Has the node's facts gathered once a second, and carries out each verdict."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

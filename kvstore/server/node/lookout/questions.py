@@ -12,8 +12,6 @@ Clients and settings may still name removed nodes. The node knows their addresse
 and from the time when it joined. It asks them without a leader because a recovery may then be near.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass

@@ -13,8 +13,6 @@ copy of a running node's data would then reach peers that have no contact with t
 they would accept the copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ All are in the folder of the commit log, because they describe that log. So a re
 discards them with the log.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, field

@@ -8,8 +8,6 @@ but only waits for the recovery, because it may have the only copy of a write. A
 judges its peers anew.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

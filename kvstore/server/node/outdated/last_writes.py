@@ -4,8 +4,6 @@ A recovery needs that entry to tell whether the newer branch of a rollback was w
 fork. The entry may be compacted by then, so the node notes it while it applies the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

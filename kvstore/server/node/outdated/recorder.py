@@ -4,8 +4,6 @@ No request waits for either. The announcement follows the log once a tick, and t
 watermarks on a thread of its own, only if they have changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -8,8 +8,6 @@ needs a new term. That need not be the last entry at the start: a new leader may
 entries of the old term.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final

@@ -9,8 +9,6 @@ because the nodes elect a new leader after a rollback. A Raft snapshot counts as
 may contain one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial

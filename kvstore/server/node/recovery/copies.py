@@ -1,7 +1,5 @@
 """What an operator can learn of a node's replicas before a recovery: their age, and their data."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from random import Random

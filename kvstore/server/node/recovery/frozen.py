@@ -4,8 +4,6 @@ The node reports the state of its Raft logs, waits for the recovery plan, and ca
 plan.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, closing

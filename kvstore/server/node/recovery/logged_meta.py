@@ -4,8 +4,6 @@ The right to run a recovery is checked against this state. A survivor that crash
 what it had flushed, and has no leader to tell it what else was committed.
 """
 
-from __future__ import annotations
-
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.security.access import Access
 from kvstore.server.replica.log.log_store import LogStore, entries_after

@@ -1,7 +1,5 @@
 """Applies the prepared transactions that a recovery plan shows as committed, without a leader."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from kvstore.cluster.ids import Index, partition_of

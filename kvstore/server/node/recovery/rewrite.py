@@ -8,8 +8,6 @@ transactions whose outcome is unknown, or a delayed message could apply half of 
 commit is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final

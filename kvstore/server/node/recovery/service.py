@@ -1,7 +1,5 @@
 """The Recovery service, which both a running and a frozen node offer."""
 
-from __future__ import annotations
-
 import asyncio
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Saves the copies that a recovery is about to replace, as a backup in the data directory."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Container
 from contextlib import closing

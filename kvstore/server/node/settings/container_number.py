@@ -5,8 +5,6 @@ service. Compose reveals the number only through Docker's DNS. For example, the 
 is named PROJECT_SERVICE_2.NETWORK or PROJECT-SERVICE-2.NETWORK.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

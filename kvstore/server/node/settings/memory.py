@@ -11,8 +11,6 @@ The block cache gets the largest share, because reads are several times slower o
 filters no longer fit. The default does not grow with a cgroup's limit, which processes may share.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The settings of one node, and the rules between them. settings_fields.py lists them."""
 
-from __future__ import annotations
-
 from typing import Final, Self
 
 from pydantic import model_validator

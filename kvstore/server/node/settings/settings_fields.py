@@ -4,8 +4,6 @@ Every setting has one name: `heartbeat_ms` in Python and in TOML, `KVSTORE_HEART
 environment, `--heartbeat-ms` as a flag.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads a node's settings from a TOML file in UTF-8 or UTF-16."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """Merges a node's settings from all sources, and turns validation errors into plain messages."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress

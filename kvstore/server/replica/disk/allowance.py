@@ -3,8 +3,6 @@
 The engine counts the time (`Engine.read_s`), so a simulation replays it exactly.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.server.storage.engine.engine import PAGE_S_MAX, Engine

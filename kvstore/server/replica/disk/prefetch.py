@@ -7,8 +7,6 @@ a change of leader or a move cannot return an outdated record.
 A fast disk is read without threads, which costs less.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ RocksDB's iterators hold the GIL, so no thread can take over their waits for the
 engine ends a page after PAGE_S_MAX, and further pages wait for a later turn of the event loop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Reads ahead for committed entries: first their keys, in threads, and then their ranges."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Measures how much of the time a node's work waits for reads from a slow disk."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

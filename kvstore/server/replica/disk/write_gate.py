@@ -11,8 +11,6 @@ Followers read ahead when they apply (read_ahead.py), and so does the leader for
 dropped out of its cache again.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable

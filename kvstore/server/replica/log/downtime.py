@@ -11,8 +11,6 @@ Offsets are constant while a leader serves and nobody sets the wall clock, so th
 they have moved. They reach the disk before the entries that have moved them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial

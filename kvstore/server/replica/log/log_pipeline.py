@@ -11,8 +11,6 @@ The log has its own thread. Writing on the event loop would lower the latency of
 hanging disk would then also stop the node's reads and heartbeats.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol

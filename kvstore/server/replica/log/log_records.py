@@ -15,8 +15,6 @@ membership in the group: it names the member that writes from there on, and void
 earlier records. Without one, the epoch is 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum, unique

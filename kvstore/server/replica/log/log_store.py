@@ -7,8 +7,6 @@ Entries are visible to the core as soon as the host appends them, before they ar
 stay in memory at least until their position on disk is known.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Maps one group's log indexes to positions in the commit log."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 

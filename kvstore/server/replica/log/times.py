@@ -1,7 +1,5 @@
 """Latency measurements for reports: ticks, main loop iterations, and log and engine writes."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -8,8 +8,6 @@ The views stay on this node even if it stops leading. They pin disk space and me
 number, their idle time and their age are limited.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from functools import partial

@@ -7,8 +7,6 @@ a chosen peer is late or says that it is unfit to lead, as it does before a grac
 If a chosen peer dies, the next heartbeat, which goes to all peers, confirms the waiting reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

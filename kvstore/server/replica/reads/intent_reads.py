@@ -10,8 +10,6 @@ The first remaining piece of a large transaction stands for all of them. Once th
 that piece, earlier checks no longer count, so no response has only some of the pieces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

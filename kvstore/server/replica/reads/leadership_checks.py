@@ -13,8 +13,6 @@ request or its response is lost, or the peer does not follow this leader, the re
 group's next Raft heartbeat to check the leadership instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from kvstore.cluster.ids import (

@@ -9,8 +9,6 @@ The scans that arrive in one round share a request for reports (peer_reports.py)
 stages together.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

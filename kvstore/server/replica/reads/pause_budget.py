@@ -1,7 +1,5 @@
 """Bounds the share of time for which snapshots pause a node's writes. Does no I/O."""
 
-from __future__ import annotations
-
 from typing import Final
 
 COOLDOWN_S_MAX: Final = 6.0

@@ -5,8 +5,6 @@ number, which the response repeats. A read may use any report whose number is at
 first request after the read arrived.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -4,8 +4,6 @@ A read that was held back enters the host as if it had arrived later. Every chec
 staleness, TTLs and locks comes afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

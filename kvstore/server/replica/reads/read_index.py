@@ -12,8 +12,6 @@ maximum age. A request also helps session reads that are waiting for the replica
 index, because ReadIndex makes the leader announce its commit index.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Linearizable reads arrive here once leadership is confirmed and their read index is applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final

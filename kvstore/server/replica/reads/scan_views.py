@@ -7,8 +7,6 @@ because clients may vanish. A view stays open if the node loses leadership, but 
 follow the leader will then go to another node.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.cluster.ids import GroupId

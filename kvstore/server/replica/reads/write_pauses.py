@@ -5,8 +5,6 @@ status of their transactions (intent_reads.py). During a pause the leader propos
 and no expiries. These stay queued, and reads continue.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -12,8 +12,6 @@ A comparison ends without a verdict if its leader loses leadership. The next lea
 comparisons based on the last verdict that it has received.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final

@@ -19,8 +19,6 @@ reading, voting and sending snapshots at once, records that durably, and deletes
 second later. Then it is rebuilt from the others.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass
 from typing import Final

@@ -8,8 +8,6 @@ The hash covers applied position, revision and all data, but not what legitimate
 stored Raft configuration and the generation.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from dataclasses import dataclass

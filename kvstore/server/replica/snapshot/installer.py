@@ -14,8 +14,6 @@ was switched but the new bounds were not written, it completes the installation
 (replica/startup.py). If the generation was not switched, the old state is still in effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

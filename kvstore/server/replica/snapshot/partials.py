@@ -9,8 +9,6 @@ Keeping the sender's snapshot open instead would not survive a change of leader,
 space for a node that may never return. Comparing also repairs damaged partial data.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass
 from typing import Final

@@ -3,8 +3,6 @@
 codec/peer/snapshot.py describes the stream, and writer.py is its other end.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import xxhash

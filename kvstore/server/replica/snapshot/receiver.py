@@ -6,8 +6,6 @@ write. If a stream breaks off, the keys received so far are kept for the next st
 keys also survive a crash.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -12,8 +12,6 @@ leaves out the records that the receiver already has (reader.py).
 All streams share one rate limit, because other work needs the disks and the network too.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from random import Random

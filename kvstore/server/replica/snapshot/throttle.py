@@ -1,7 +1,5 @@
 """Flow control for snapshots, which gives client traffic priority."""
 
-from __future__ import annotations
-
 from typing import Final
 
 CHUNKS_MAX: Final = 2

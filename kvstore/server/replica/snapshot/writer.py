@@ -5,8 +5,6 @@ after a crash, or be damaged. A record is kept only if the sender has the same k
 codec/peer/snapshot.py describes the snapshot stream, and reader.py produces it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import xxhash

@@ -1,7 +1,5 @@
 """One long-poll call for the events of some partitions, and its response."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, unique

@@ -4,8 +4,6 @@ All parked calls have received the events up to the same revision, where the nex
 reported progress is never ahead of the events.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.errors import HistoryGone, ResourceExhausted

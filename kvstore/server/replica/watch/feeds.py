@@ -13,8 +13,6 @@ only for the polls that want it. Work that affects all waiting polls is spread o
 event loop iterations or ticks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import islice

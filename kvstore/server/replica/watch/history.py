@@ -11,8 +11,6 @@ point. A partition without writes gets them only until its history is empty. It 
 a cursor that has missed nothing stays valid.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ A long poll ends as soon as it has an event, so this index is built for fast ins
 removal. The client's index (client/watch/key_index.py) is built for fast lookups instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

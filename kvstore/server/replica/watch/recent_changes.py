@@ -9,8 +9,6 @@ asking for the same events. So the index costs almost nothing if a busy partitio
 watchers.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Sequence, Sized
 from typing import Final

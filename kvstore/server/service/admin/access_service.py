@@ -7,8 +7,6 @@ cannot undo each other's changes.
 A change goes into the audit log when it is applied, because it may outlive its call and its leader.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final

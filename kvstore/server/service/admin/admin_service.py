@@ -1,7 +1,5 @@
 """The core of the Admin service: node status, the cluster map, scrubs and preferred leaders."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict

@@ -15,8 +15,6 @@ A backup holds records, not engine files or log, so a restore is a series of put
 any shape.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing

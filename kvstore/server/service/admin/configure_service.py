@@ -5,8 +5,6 @@ This module changes only the cluster map. The planner then adds or removes repli
 soon as its own map allows them.
 """
 
-from __future__ import annotations
-
 from kvstore.client.admin.reshaping import CONFIGURE
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import ChangeSettings, Effect, apply

@@ -4,8 +4,6 @@ A node asks all nodes that it knows, and retries until the meta group assigns it
 refuses. Until then the node takes no part in the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass

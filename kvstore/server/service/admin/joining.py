@@ -4,8 +4,6 @@ A new node holds no partitions and has no vote. It follows the meta group as a l
 share of the partitions later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

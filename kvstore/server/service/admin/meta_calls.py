@@ -3,8 +3,6 @@
 Any node accepts these calls, and forwards them unless it is the leader. All are safe to retry.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final

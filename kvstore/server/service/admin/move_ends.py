@@ -3,8 +3,6 @@
 The partition's leader repeats the report until the cluster map has changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

@@ -4,8 +4,6 @@ A node acts for the partitions that it leads. The caller first asks for their ve
 sends its change with those versions (codec/read_only.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,6 @@ copy that the map lists. Its leader also asks the leaders of all affected groups
 voters, because a voter in the map may still be empty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

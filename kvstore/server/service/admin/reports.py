@@ -3,8 +3,6 @@
 The leader of the meta group polls the status of all nodes while there is something to plan.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ This module changes only the cluster map. The planner then moves partitions
 (`control/rebalancer.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -5,8 +5,6 @@ revision above the current time in microseconds (cluster/revisions.py). This lim
 callers from exhausting the revisions or spoiling a later restore.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ The audit log is part of the node's log. Each of its lines has `logger=kvstore.a
 written at any log level.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import Counter, OrderedDict

@@ -1,7 +1,5 @@
 """The identity and rights of the current caller, available to all code that serves the call."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field

@@ -13,8 +13,6 @@ again. Either node may be the one that lags, so a node refuses an unknown user o
 it has confirmed that its users are newer than the call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Keys are checked later, where calls are served (`key_checks.py`): any user may c
 but only for the keys that its roles allow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, unique
 from typing import Final

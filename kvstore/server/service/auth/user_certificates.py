@@ -8,8 +8,6 @@ A program that keeps its connection may have had its certificate renewed unseen.
 go only to the log, and the alert ignores users.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -4,8 +4,6 @@ Partition leaders therefore check the user's token and permissions, not those of
 node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

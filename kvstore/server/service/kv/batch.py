@@ -1,8 +1,6 @@
 """Handles one `Batch` call: submits its sections (per-partition requests), and collects the
 results."""
 
-from __future__ import annotations
-
 from asyncio import Future
 from collections.abc import Callable
 from typing import Final

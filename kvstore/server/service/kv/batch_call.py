@@ -1,7 +1,5 @@
 """One admitted `Batch` call, from the submission of its requests to its response."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -6,8 +6,6 @@ answered. A command that is expensive to validate is validated in slices, and ot
 between them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Spreads a burst of calls over several turns of the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

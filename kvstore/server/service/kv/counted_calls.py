@@ -1,7 +1,5 @@
 """Counts the RPCs of the KV service, other than `Batch`, for their callers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

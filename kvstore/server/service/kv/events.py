@@ -1,7 +1,5 @@
 """The `Events` RPC: a long poll for the changes of some partitions."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Sequence

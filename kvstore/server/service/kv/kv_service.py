@@ -1,7 +1,5 @@
 """The KV service: `Batch` and `Events` for the client library, plain calls for other clients."""
 
-from __future__ import annotations
-
 from asyncio import Future, get_running_loop
 from collections.abc import Callable
 from contextvars import copy_context

@@ -6,8 +6,6 @@ A node forwards these calls through a socket, even to itself. Direct calls would
 most a tenth, which is too little for a second path with its own authentication.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

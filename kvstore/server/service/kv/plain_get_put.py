@@ -5,8 +5,6 @@ to `PlainCalls`: RPCs that must first wait for the cluster map or for response m
 puts with options, and invalid requests.
 """
 
-from __future__ import annotations
-
 from asyncio import Future
 from collections.abc import Callable
 from typing import Any, Final

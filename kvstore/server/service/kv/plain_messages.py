@@ -4,8 +4,6 @@ A request's fields are named like the fields of its operation, so a field that i
 needs no change here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import MISSING, dataclass, fields
 from datetime import timedelta

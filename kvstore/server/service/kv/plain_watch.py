@@ -5,8 +5,6 @@ message and its cursor. When the caller reads again, the node opens a new watch 
 The node also closes the watch of a stream that reads ahead too far (watch_read_ahead.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Memory quotas that callers share, so that no single caller can exhaust them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

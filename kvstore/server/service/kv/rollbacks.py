@@ -4,8 +4,6 @@ A position that is ahead of the local replica usually means that the replica lag
 the leader has confirmed distinguishes lag from a rollback.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Final

@@ -4,8 +4,6 @@ The node runs the steps with the client library, as the caller's user. So the le
 user's permissions and limits, and the client reads the views as if it had opened them itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

@@ -4,8 +4,6 @@ kv.proto describes each step, and docs/internals/protocols.md says why the resul
 point in time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ ends the streams if that takes longer than any failover. But if some partitions 
 others are down for everybody, the streams go on: no other node could do better.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

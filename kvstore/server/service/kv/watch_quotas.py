@@ -1,7 +1,5 @@
 """The quotas of watchers, which keep one user from taking all of a node's calls or memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

@@ -8,8 +8,6 @@ progress, whatever the size of its changes.
 An idle stream is not charged: it takes new changes at once, and shares them with other streams.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterator

@@ -23,8 +23,6 @@ copy of its data. Peers keep talking to the process that they already hear from,
 after an election timeout of silence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from hashlib import sha256
 from typing import Final

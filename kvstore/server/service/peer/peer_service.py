@@ -1,7 +1,5 @@
 """The peer service, which receives batches of Raft messages from other nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final

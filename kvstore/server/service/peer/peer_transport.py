@@ -9,8 +9,6 @@ peer that reads. For the same reason, the connection to a peer that has stopped 
 batch beyond the limit, until its keepalive ping times out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The result of a failed check of a peer's handshake."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 

@@ -9,8 +9,6 @@ The entries and snapshot chunks of one group keep their order, since the receive
 after a gap.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

@@ -18,8 +18,6 @@ only refused. Two signs give it away: it is a second process of a peer that is i
 own log lacks a watermark as well. One rollback cannot make two logs lack each other's watermarks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import replace

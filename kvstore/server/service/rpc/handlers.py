@@ -5,8 +5,6 @@ function returns a response, or raises a KVStoreError, which becomes a gRPC stat
 metadata say whether a write may have been applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final, Protocol

@@ -5,8 +5,6 @@ node makes one at a time. Other nodes go first, because Raft needs their connect
 the newest goes first: the older ones are about to time out, and their handshakes would be wasted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Final

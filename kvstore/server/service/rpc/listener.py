@@ -8,8 +8,6 @@ some for files. POSIX gives a new descriptor the lowest free number, so a new co
 shows how many are in use, and nothing has to be counted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

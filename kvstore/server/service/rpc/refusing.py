@@ -1,7 +1,5 @@
 """Refuses calls to a node that is not part of its cluster yet, or whose cluster has split."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial

@@ -9,8 +9,6 @@ take a fast path that needs only the header of the replaced record (simple_write
 with any other operation in the batch takes the general path (changes.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 from typing import Final, Protocol

@@ -9,8 +9,6 @@ event loop as soon as it is cached, and kept for the applier. It stays current, 
 partition applies nothing in between.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

@@ -4,8 +4,6 @@ A hand-made fence is compared with the partition's record of the highest token o
 fence is compared with the lock's own key, or comes with a permit from the partition of that key.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.codec.change import NO_PERMIT, PERMIT, ChangeResult, ChangeStatus

@@ -6,8 +6,6 @@ packed because the cache holds hundreds of thousands of them. An integer takes a
 of a tuple, and the garbage collector need not trace it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NewType
 

@@ -3,8 +3,6 @@
 Only the general apply path (changes.py) uses this module. The fast path does not.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

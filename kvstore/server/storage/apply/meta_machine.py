@@ -4,8 +4,6 @@ The map and the users have separate versions (epochs). Clients follow the map's 
 change of users leaves alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """A write buffer over the engine: reads see its pending changes, which can be rolled back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 

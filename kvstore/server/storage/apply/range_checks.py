@@ -5,8 +5,6 @@ counts only keys that exist at that point of the log, so all replicas agree on i
 they group entries into batches.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The fast apply path, for puts, deletes and expiries, which do not need the old value."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

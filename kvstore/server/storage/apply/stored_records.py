@@ -8,8 +8,6 @@ The number of records per read follows from the limit on values. Beyond 4 MiB, a
 start of each stored value, and reads the rest again if needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

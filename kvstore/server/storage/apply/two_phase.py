@@ -4,8 +4,6 @@ Like all of apply, a step depends only on the log and the state. Each step takes
 entry, and never waits: if another transaction is in the way, the result names the contested key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """Finds the keys whose reads would wait for a slow disk, and samples latencies."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final

@@ -7,8 +7,6 @@ Only reads that hold the GIL are timed. The time of any other read would include
 GIL, and a busy node would take every disk for slow.
 """
 
-from __future__ import annotations
-
 import resource
 from time import monotonic
 from typing import Final

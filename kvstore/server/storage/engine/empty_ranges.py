@@ -9,8 +9,6 @@ This is a cache: forgetting a range costs one slow scan, and never changes a res
 Compaction alone would have to rewrite whole files after every few thousand jobs of a queue.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from typing import Final

@@ -5,8 +5,6 @@ Nodes use `rocks_engine.RocksEngine`. Tests and the simulation use an in-memory 
 Keys and values are bytes, and keys are ordered bytewise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol

@@ -12,8 +12,6 @@ it. Tombstones have no sizes, so the estimates are saved. RocksDB's own trigger 
 fire on the tombstone that each write leaves among the records of its client session.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

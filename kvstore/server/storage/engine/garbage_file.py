@@ -1,7 +1,5 @@
 """Keeps the reclaimer's estimates across restarts (docs/internals/format-engine.md)."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Final, NamedTuple

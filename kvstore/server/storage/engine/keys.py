@@ -11,8 +11,6 @@ number, can be written alongside the current one. The numbers are stored on disk
 them.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, unique
 from struct import Struct
 from typing import Final

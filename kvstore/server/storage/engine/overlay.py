@@ -3,8 +3,6 @@
 It shows what a replica would hold after applying more of its log, and leaves the replica unchanged.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 

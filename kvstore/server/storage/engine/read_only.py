@@ -1,7 +1,5 @@
 """Reads the data of a stopped node without changing anything on its disk."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -10,8 +10,6 @@ Compaction changes no key or value, so each node decides alone. The work is boun
   skip young files, because RocksDB rewrites a file without the tombstones of higher levels.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections import deque

@@ -36,8 +36,6 @@ keep gets and puts fast with millions of keys, and 8 MiB memtables make puts fas
 reads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """Classifies RocksDB's errors by their text, which includes the operating system's message."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -12,8 +12,6 @@ The file consists of 32 KiB blocks, and a record has one fragment in each block 
 ```
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from struct import Struct

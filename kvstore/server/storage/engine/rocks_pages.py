@@ -4,8 +4,6 @@ A scan uses iterators that give up after SKIPPED_MAX consecutive tombstones. The
 end of the run, records it (empty_ranges.py), and continues after it. Later scans jump over the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from time import monotonic
 from typing import Final, Protocol

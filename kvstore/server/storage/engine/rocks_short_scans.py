@@ -8,8 +8,6 @@ with rocksdict's Python iterator over keys, which needs no bytecode per key. Tha
 so the shared iterator has the last word on where the range ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import islice
 from operator import itemgetter

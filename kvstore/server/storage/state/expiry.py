@@ -13,8 +13,6 @@ that entry still sees the key, on every replica alike. So before a leader propos
 proposes the removal of the expired keys that the write depends on (replica/expiry.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from struct import Struct
 from typing import Final

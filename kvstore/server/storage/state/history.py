@@ -14,8 +14,6 @@ replicas and is part of snapshots. The leader decides how much history is kept, 
 that decision through the log (replica/watch/history.py).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final

@@ -1,7 +1,5 @@
 """An index of the possibly overlapping key ranges that prepared transactions have locked."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Reads one range of keys from all partitions of a node, and merges the rows in key order."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

@@ -4,8 +4,6 @@ A partition remembers thousands of clients that have left, and a node may have a
 partitions. This format exists only in memory; sessions.py describes the stored one.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence

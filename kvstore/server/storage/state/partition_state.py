@@ -1,7 +1,5 @@
 """The applied state of one partition, from which reads are served."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from struct import Struct
 from typing import Final

@@ -1,7 +1,5 @@
 """Point-in-time views of a partition's data, and the paging that all scans share."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import replace
 from functools import partial

@@ -14,8 +14,6 @@ A *generation* is one copy of the state in the engine. A quarantined state may s
 but a scrub has found that it is damaged.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from struct import Struct, error
 from typing import Final

@@ -7,8 +7,6 @@ keyspace prefix     u64 version | list of entries, by prefix              (codec
 The record is absent until the first READ_ONLY operation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from struct import Struct

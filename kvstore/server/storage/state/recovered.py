@@ -4,8 +4,6 @@ Replicas with equal states still have equal states afterwards, and repeating a r
 nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from kvstore.cluster.ids import Index, Term

@@ -18,8 +18,6 @@ the error result FORGOTTEN (replica/old_results.py). The session itself remains,
 command is still not applied twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 from struct import Struct

@@ -1,7 +1,5 @@
 """A small table that is kept entirely in memory, and stored in the engine under one prefix."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The initial map: identical on every node, and as balanced as possible."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

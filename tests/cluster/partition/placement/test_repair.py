@@ -1,7 +1,5 @@
 """Repair: when the planner replaces the replicas of a silent node, and when it does not."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import ReplicaId, replica_of

@@ -1,7 +1,5 @@
 """The ring places replicas on distinct nodes, evenly, and moves little when nodes come and go."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """`spread` assigns each item to one of its candidates, as evenly as any choice could."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import product
 

@@ -1,7 +1,5 @@
 """The members of a partition are in different zones where loads allow it."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """RaftConfig rejects invalid settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

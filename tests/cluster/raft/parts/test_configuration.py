@@ -1,7 +1,5 @@
 """Raft configurations: validation, transitions, encoding and history."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """RaftLog: positions, conflicts, and what a disk completion confirms."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Progress: its state transitions, and an in-flight window that neither overflows nor leaks."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Quorum computations, checked against tables and against a brute-force definition."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import combinations, pairwise
 

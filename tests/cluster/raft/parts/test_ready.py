@@ -1,7 +1,5 @@
 """The contract of Ready: what a bundle holds, when it may be sent, and what completions mean."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

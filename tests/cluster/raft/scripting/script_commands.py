@@ -1,7 +1,5 @@
 """What each command of a script does; script_runner.py describes them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The safety invariants that every script must keep, whatever output it expects."""
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import Index, ReplicaId, Term
 from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.messages import Entry

@@ -1,7 +1,5 @@
 """A replica in a script: its core, and what its host and its disk hold."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from random import Random

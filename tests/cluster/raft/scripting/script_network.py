@@ -1,7 +1,5 @@
 """The messages in flight between the replicas of a script, and the links that are cut."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from kvstore.cluster.ids import ReplicaId

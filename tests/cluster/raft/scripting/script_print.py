@@ -1,7 +1,5 @@
 """How scripts print messages, bundles and replicas. An entry at index 3 of term 2 is 3@2."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 

@@ -74,8 +74,6 @@ Status, and compound commands:
 | `silently COMMAND` | does it and prints nothing |
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 from pathlib import Path

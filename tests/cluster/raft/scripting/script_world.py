@@ -4,8 +4,6 @@ Nothing here happens automatically. Every action is recorded as lines of output,
 sees every bundle, so rewriting a script cannot hide a safety violation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from copy import deepcopy
 from functools import partial

@@ -6,8 +6,6 @@ adversary does little else. When it stops, the group must be as stable as Raft p
 replica disrupts nobody, and a leader without a quorum steps down.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -6,8 +6,6 @@ old terms come back, and a leader receives its predecessor's messages: figures 3
 dissertation, over and over, also during membership changes.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,8 +1,6 @@
 """Leases under the faults that could break them: the leader serves reads all the time, and is
 replaced as early as possible."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

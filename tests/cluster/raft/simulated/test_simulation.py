@@ -1,7 +1,5 @@
 """Simulated clusters under random faults: safety always holds, and liveness returns afterwards."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from random import Random

@@ -4,8 +4,6 @@ Each twin is defined near the test that uses it, and reuses nothing that the rea
 computes. The cases are the same in every run.
 """
 
-from __future__ import annotations
-
 from hypothesis import settings
 
 CASES = settings(derandomize=True, max_examples=200)

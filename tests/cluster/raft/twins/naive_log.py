@@ -1,7 +1,5 @@
 """A log as a list: the twin of RaftLog, with a disk that is another list."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass

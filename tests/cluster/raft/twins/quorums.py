@@ -1,7 +1,5 @@
 """Quorums by definition, for the twins: all sets of replicas that can decide."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from itertools import combinations
 

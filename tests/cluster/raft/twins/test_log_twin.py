@@ -1,7 +1,5 @@
 """RaftLog against a list: what it holds, what is persisted, committed, handed out and applied."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 

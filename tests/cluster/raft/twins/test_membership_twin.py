@@ -4,8 +4,6 @@ The quorums of any two successive configurations overlap, so a term never has tw
 leader lacks a committed entry (dissertation 4.3). And each replica has one role at a time.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from hypothesis import given, settings

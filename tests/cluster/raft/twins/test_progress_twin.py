@@ -4,8 +4,6 @@ The follower's log agrees with the leader's up to some index and has other entri
 and responses are lost, duplicated and reordered.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from hypothesis import strategies as st

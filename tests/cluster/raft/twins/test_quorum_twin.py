@@ -1,7 +1,5 @@
 """Quorum computations against their definition, which enumerates all quorums."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

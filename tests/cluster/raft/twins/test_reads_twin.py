@@ -1,7 +1,5 @@
 """ReadIndexQueue against a list: which reads wait for which check, and when they are served."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

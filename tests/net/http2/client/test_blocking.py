@@ -1,7 +1,5 @@
 """The blocking connection, against a peer that behaves as proxies do."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The client side of a connection, on a fake transport: how calls end."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

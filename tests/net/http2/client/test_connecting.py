@@ -1,7 +1,5 @@
 """Connecting to host names that resolve slowly or to several addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

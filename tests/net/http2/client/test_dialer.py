@@ -1,7 +1,5 @@
 """The dialer connects on demand, and reconnects when a connection is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The client's channel, against a node's server and a grpcio server."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

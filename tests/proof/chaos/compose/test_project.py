@@ -1,7 +1,5 @@
 """The project that a chaos run writes from the user's compose file."""
 
-from __future__ import annotations
-
 import json
 from ipaddress import ip_network
 from pathlib import Path

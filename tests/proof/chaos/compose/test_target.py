@@ -1,7 +1,5 @@
 """What `kvstore chaos --compose` asks of Docker. A script stands in for the engine."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

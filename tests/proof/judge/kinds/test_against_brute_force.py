@@ -1,7 +1,5 @@
 """The fast checkers of sets, counters and banks, compared with a search through all orders."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """The judge's checks of banks: the total, and the balance of each account."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The judge's checks of counters."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.errors import ConfigurationError

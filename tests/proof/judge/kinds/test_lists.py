@@ -1,7 +1,5 @@
 """The judge's checks of lists: each element appears once, and each read is a prefix of the next."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """The judge's checks of sets."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

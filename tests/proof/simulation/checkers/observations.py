@@ -1,7 +1,5 @@
 """Fake nodes with only the attributes that checkers read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace

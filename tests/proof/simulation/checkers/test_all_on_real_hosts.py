@@ -3,8 +3,6 @@
 `tests/replica` checks for false alarms with many more seeds.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The checker that only applied writes are acknowledged to clients."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.raft.messages import Entry

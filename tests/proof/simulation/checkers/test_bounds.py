@@ -1,7 +1,5 @@
 """The checkers for unbounded growth and leaks in replicas, hosts and sessions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

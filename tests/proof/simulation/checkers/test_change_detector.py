@@ -1,7 +1,5 @@
 """`ReplicaChangeDetector`, which finds changes by inspecting a replica after each round."""
 
-from __future__ import annotations
-
 from kvstore.cluster.ids import Index, Term
 from kvstore.proof.simulation.checkers.checker import (
     ReplicaChange,

@@ -1,7 +1,5 @@
 """The checker that the quorums of successive configurations overlap."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Election safety."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import Index, Term

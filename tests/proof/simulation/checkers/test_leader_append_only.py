@@ -1,7 +1,5 @@
 """Leader append-only."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.raft.ready import Role

@@ -1,7 +1,5 @@
 """Leader completeness, and agreement on the committed entry at each index."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.raft.ready import Role

@@ -1,7 +1,5 @@
 """Log matching."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import Index, Term

@@ -1,7 +1,5 @@
 """The checker that terms, votes, commit, applied and match indexes never go back."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

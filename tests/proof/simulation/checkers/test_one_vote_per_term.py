@@ -1,7 +1,5 @@
 """One vote in a term."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import Index, ReplicaId, Term

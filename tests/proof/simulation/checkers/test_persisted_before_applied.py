@@ -1,7 +1,5 @@
 """The checkers that applied entries are on disk, and committed entries on a majority of disks."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import Index, ReplicaId

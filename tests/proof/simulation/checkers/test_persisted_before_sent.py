@@ -1,7 +1,5 @@
 """The checker that no Raft message relies on state that is not yet on disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import Index, Term

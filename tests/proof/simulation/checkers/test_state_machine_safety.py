@@ -1,7 +1,5 @@
 """State machine safety."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.cluster.ids import Index, ReplicaId

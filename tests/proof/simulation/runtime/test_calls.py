@@ -1,7 +1,5 @@
 """Calls between simulated processes succeed and fail as gRPC calls do."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace

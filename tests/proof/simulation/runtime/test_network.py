@@ -1,7 +1,5 @@
 """Delivery over the simulated network: loss, duplication, reordering, delays and cut links."""
 
-from __future__ import annotations
-
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.network import (
     DELAY_S_MAX,

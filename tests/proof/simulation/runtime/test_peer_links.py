@@ -1,7 +1,5 @@
 """Simulated peer links try addresses as the real ones in service/peer/peer_transport.py do."""
 
-from __future__ import annotations
-
 from itertools import count
 from random import Random
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Virtual time and the processes in it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

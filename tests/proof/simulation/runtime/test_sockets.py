@@ -1,7 +1,5 @@
 """Simulated sockets share the bandwidth of their machines, and stall as TCP does."""
 
-from __future__ import annotations
-
 import pytest
 
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel

@@ -1,7 +1,5 @@
 """Runs the scripts that arrive on standard input, until the gateway closes it."""
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

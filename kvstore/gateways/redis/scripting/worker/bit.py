@@ -1,7 +1,5 @@
 """The library `bit`: operations on signed 32-bit integers."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable
 from functools import reduce

@@ -1,7 +1,5 @@
 """The Lua library `cjson`, implemented with Python's json module."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

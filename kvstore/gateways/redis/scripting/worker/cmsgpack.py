@@ -1,7 +1,5 @@
 """The Lua library `cmsgpack`, implemented with the msgpack package."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from typing import Any, Final

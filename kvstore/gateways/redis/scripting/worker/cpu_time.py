@@ -3,8 +3,6 @@
 That works even while C code runs, or after the gateway has died.
 """
 
-from __future__ import annotations
-
 import signal
 
 

@@ -1,7 +1,5 @@
 """The library `struct`: packs numbers and strings as a 64-bit little-endian C program does."""
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Iterator

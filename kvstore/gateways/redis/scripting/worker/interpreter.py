@@ -1,7 +1,5 @@
 """A Lua state for one script, and the Python functions behind its libraries."""
 
-from __future__ import annotations
-
 import math
 import os
 import random

@@ -1,7 +1,5 @@
 """The worker's end of its pipes. If the gateway is gone, the worker exits, even mid-script."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any

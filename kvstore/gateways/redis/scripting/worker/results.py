@@ -1,7 +1,5 @@
 """Turns the value that a script returns into plain data for `conversions.from_script`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Any, Final

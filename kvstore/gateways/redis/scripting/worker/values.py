@@ -1,7 +1,5 @@
 """Lua's values as the libraries see them: None, bool, int, float, bytes, and lupa's objects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from lupa.lua51 import lua_type

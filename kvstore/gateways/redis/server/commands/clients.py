@@ -1,7 +1,5 @@
 """Logging in, choosing the protocol, and the CLIENT commands."""
 
-from __future__ import annotations
-
 import math
 import re
 import time

@@ -1,7 +1,5 @@
 """CONFIG, which reads and changes settings."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The context of the commands that both connections and scripts may call, such as INFO."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """ROLE and COMMAND: what clients ask about the server."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore.gateways.redis.core.command import NO_KEYS, CommandFlag, CommandGroup, RedisCommand

@@ -1,7 +1,5 @@
 """INFO and SLOWLOG. INFO leaves out the figures that the gateway does not have."""
 
-from __future__ import annotations
-
 import os
 import platform
 import resource

@@ -1,7 +1,5 @@
 """MULTI, EXEC and WATCH."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from kvstore import Receipt

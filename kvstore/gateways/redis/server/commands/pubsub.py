@@ -1,7 +1,5 @@
 """The commands of subscribers. PUBLISH is a write, and runs in a transaction."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

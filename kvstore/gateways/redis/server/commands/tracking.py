@@ -1,7 +1,5 @@
 """The commands of client tracking, and the reads that a connection's requests cause to track."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import Final
