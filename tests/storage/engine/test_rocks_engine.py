@@ -1,7 +1,6 @@
 """RocksDB beyond the shared suite: files, corruption, locks and process crashes."""
 
 import errno
-import math
 import os
 import resource
 import subprocess
@@ -9,10 +8,9 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from pathlib import Path
-from random import Random
 
 import pytest
 from rocksdict import Options, Rdict
@@ -23,7 +21,7 @@ from kvstore.errors import ConfigurationError, CorruptionError, ResourceExhauste
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.server.storage.apply.header_cache import HeaderCache
-from kvstore.server.storage.engine import rocks_engine, rocks_short_scans
+from kvstore.server.storage.engine import rocks_engine
 from kvstore.server.storage.engine.engine import EngineStopped, WriteStall
 from kvstore.server.storage.engine.rocks_engine import BLOCK_CACHE_BYTES_DEFAULT, RocksEngine
 from kvstore.server.storage.engine.rocks_errors import operating_error
@@ -210,43 +208,6 @@ def test_a_damaged_block_is_corruption_and_not_the_end_of_a_scan(
 ) -> None:
     with pytest.raises(CorruptionError, match="damaged"):
         damaged.scan(b"", None, limit=HUGE, bytes_max=HUGE, keys_only=keys_only, reverse=reverse)
-
-
-@pytest.mark.parametrize("keys_only", [False, True])
-def test_a_short_scan_does_not_take_a_damaged_block_for_the_end(
-    damaged: RocksEngine, monkeypatch: pytest.MonkeyPatch, keys_only: bool
-) -> None:
-    monkeypatch.setattr(rocks_short_scans, "SLOW_READ_S", math.inf)
-    assert damaged.short_scans()(b"", b"", b"\xff", HUGE, HUGE, keys_only, False) is None
-
-
-@pytest.mark.parametrize("seed", range(4))
-def test_a_short_scan_of_any_length_agrees_with_a_scan(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
-) -> None:
-    """It may decline only if the engine has a long run of tombstones."""
-    monkeypatch.setattr(rocks_short_scans, "SLOW_READ_S", math.inf)
-    random, keys = Random(seed), [b"%03d" % number for number in range(300)]
-    with closing(RocksEngine(str(tmp_path))) as engine:
-        put_all(engine, {prefix + key: key for prefix in (b"a", b"b", b"c") for key in keys})
-        batch = engine.new_batch()
-        for key in keys[150:200] if seed % 2 else random.sample(keys, 60):
-            batch.delete(b"b" + key)
-        engine.write(batch)
-        for _ in range(300):
-            start, end = sorted(random.sample(keys, 2))
-            limit, rows_max = random.choices([15, 16, 17, 32, 95, 96, 97, 160, HUGE], k=2)
-            keys_only, reverse = random.random() < 0.5, random.random() < 0.2
-            page = engine.short_scans()(b"b", start, end, limit, 3 * rows_max, keys_only, reverse)
-            if page is None:
-                assert seed % 2
-                continue
-            whole = engine.scan(
-                b"b" + start, b"b" + end, limit=HUGE, bytes_max=HUGE, reverse=reverse
-            ).values
-            expected = whole[: limit if keys_only else min(limit, rows_max + 1)]
-            assert (page.keys, page.values) == (expected, [] if keys_only else expected)
-            assert page.more or expected == whole
 
 
 def test_other_blocks_than_the_damaged_one_are_still_read(damaged: RocksEngine) -> None:

@@ -12,10 +12,10 @@ Pitfalls of rocksdict 0.3.29:
 - The options of a column family are lost on reopening unless they are passed again.
 - Options passed to a single call are rebuilt each time.
 - An iterator stops at a damaged block as it does at the end of the data. Only `status()` tells the
-  two apart, and the iterator of `keys` lacks it.
+  two apart.
 - A snapshot's iterators ignore the snapshot, though its point reads do not. However, every iterator
   shows the data as of its creation.
-- An iterator does not keep alive the bytes of its bound. Its options do.
+- An iterator does not keep alive the options that own its bound.
 - `set_iterate_lower_bound` sets the upper bound.
 - `set_bytes_per_sync` has no effect: RocksDB is built without `sync_file_range`.
 
@@ -40,12 +40,12 @@ import contextlib
 import math
 import os
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import groupby
 from pathlib import Path
 from time import monotonic
-from typing import Any, Final
+from typing import Final
 from weakref import WeakSet
 
 from rocksdict import (
@@ -356,10 +356,7 @@ class RocksEngine:
         if self._closed:
             return no_short_scan
         iterator = self._database.iter(self._short_scan_options)
-        return RocksShortScans(iterator, self._keys, self._page_s_max, self._add_read_time).scan
-
-    def _keys(self, start: bytes, end: bytes) -> Iterator[Any]:
-        return self._database.keys(False, start, _range_options(end, SHORT_SKIPPED_MAX, 0))
+        return RocksShortScans(iterator, self._page_s_max, self._add_read_time).scan
 
     def timed[T](self, work: Callable[[], T]) -> T:
         """Implements `Engine.timed`."""

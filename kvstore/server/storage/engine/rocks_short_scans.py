@@ -2,15 +2,9 @@
 
 Creating an iterator costs more than reading ten keys. But an iterator that serves several ranges
 has no upper bound and cannot jump over tombstones, so it gives up as soon as a range is costly.
-
-Each key takes two calls of that iterator. So a long range without values, as in a count, continues
-with rocksdict's Python iterator over keys, which needs no bytecode per key. That one hides errors,
-so the shared iterator has the last word on where the range ends.
 """
 
-from collections.abc import Callable, Iterator
-from itertools import islice
-from operator import itemgetter
+from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
@@ -21,28 +15,17 @@ from kvstore.server.storage.engine.rocks_pages import RocksIterator
 SHORT_SKIPPED_MAX: Final = 32
 """The iterator must be set to give up after this many consecutive tombstones."""
 _KEYS_PER_CLOCK_CHECK: Final = 16
-_SHORT_KEYS: Final = 2 * _KEYS_PER_CLOCK_CHECK
-"""A range with more keys counts as long."""
-_LONG_STEP_KEYS: Final = 64
 _NO_KEYS: Final = EnginePage([], [], False)
-
-OpenKeys = Callable[[bytes, bytes], Iterator[bytes]]
-"""Iterates over the keys in [start, end), but may end early. The caller must keep `end` alive."""
 
 
 class RocksShortScans:
     """Implements `ShortScan` with its method `scan`."""
 
     def __init__(
-        self,
-        iterator: RocksIterator,
-        open_keys: OpenKeys,
-        page_s_max: float,
-        add_time: Callable[[float], None],
+        self, iterator: RocksIterator, page_s_max: float, add_time: Callable[[float], None]
     ) -> None:
         """Gives up after `page_s_max`. Reports the duration of each scan to `add_time`."""
         self._iterator = iterator
-        self._open_keys = open_keys
         self._until_s = monotonic() + page_s_max
         self._add_time = add_time
 
@@ -110,18 +93,7 @@ class RocksShortScans:
                     if bytes_left < 0:
                         break
                 step()
-            is_long = len(keys) == _SHORT_KEYS and limit - len(keys) >= _LONG_STEP_KEYS
-            if is_long and keys_only and not reverse:
-                self._add_keys(keys, start[:prefix_length], end, limit)
             if len(keys) == limit or bytes_left < 0:
                 return EnginePage(keys, values, True)
             if monotonic() > self._until_s:
                 return None
-
-    def _add_keys(self, keys: list[bytes], prefix: bytes, end: bytes, limit: int) -> None:
-        """Adds the keys that follow `keys`, and moves the shared iterator behind them."""
-        following = islice(self._open_keys(prefix + keys[-1] + b"\0", end), limit - len(keys))
-        without_prefix = itemgetter(slice(len(prefix), None))
-        while monotonic() <= self._until_s and (some := list(islice(following, _LONG_STEP_KEYS))):
-            keys.extend(map(without_prefix, some))
-        self._iterator.seek(prefix + keys[-1] + b"\0")
