@@ -217,7 +217,7 @@ def test_the_reaction_to_a_single_fault_serves_more_writes(fault):
 RETURNS = pytest.mark.xfail(raises=AssertionError, reason="a leader moves in about one seed of 7")
 
 
-@pytest.mark.parametrize("seed", [pytest.param(1, marks=RETURNS), 2])
+@pytest.mark.parametrize("seed", [pytest.param(14, marks=RETURNS), 2])
 def test_no_leader_returns_over_a_lossy_link_while_the_third_voter_is_down(seed):
     faults = (Fault("kill", 1), Fault("lossy link", 0, 0.2, after_s=3))
     assert run(Scenario(seed, 3, is_busy=True, faults=faults)).handovers == []
