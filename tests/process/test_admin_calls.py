@@ -24,7 +24,7 @@ async def test_access_changes_are_logged_and_admin_calls_are_denied_to_other_use
             (each.get("grant.user"), each.get("grant.role")) for each in changes
         ]
         async with cluster.client("bob") as bob:
-            for call in (bob.scrub, bob.spread_leaders, bob.hot_keys, UserManager(bob).list):
+            for call in (bob.scrub, bob.spread_leaders, bob.hot_keys, UserManager(bob).fetch):
                 with pytest.raises(PermissionDenied):
                     await call()
         async with cluster.client(certificate="n1") as node:
