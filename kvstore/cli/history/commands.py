@@ -62,13 +62,13 @@ def add_undo(parser: Parser) -> None:
     and --until from kvstore history. Without --until, ALL changes since then are taken back. If the
     command is interrupted, repeat it with the same two times, which it prints unless you gave them.
 
-    In two cases the undo changes nothing, and names the option with which you can go on. Give
-    --skip-changed if a key was written again after the mistake: that key then stays as it is. Give
-    --revive if the backup has a gap in which a key may have been deleted: that key then comes back.
+    In two cases nothing is changed until you give an option. If any key to undo was written again
+    later, give --skip-changed: that key then stays as it is. If the backup has a gap in which a key
+    may have been deleted, give --revive: that key then comes back.
 
-    Keys with a TTL may be sessions in use. So the undo deletes them only with --delete-expiring,
-    and keeps a TTL that an application may have renewed. If it leaves any key as it is, the last
-    line says "partly undone".
+    A key with a TTL may be a session that is in use, so two more rules protect it. A key with a TTL
+    is deleted only with --delete-expiring. A key keeps its current TTL if an application may have
+    renewed it. When in doubt, undo leaves a key as it is, and the last line says "partly undone".
 
     If an application keeps writing the keys, a large undo may never commit. Then give --until,
     --skip-changed and --in-batches.

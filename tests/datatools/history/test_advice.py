@@ -263,7 +263,7 @@ def test_refusals_lead_to_the_list_of_intact_times(model, command, undo):
         "When in doubt, undo leaves a key as it is, and the last line says partly undone",
         "A key with a TTL is deleted only with --delete-expiring.",
         "A key keeps its current TTL if an application may have renewed it.",
-        "Otherwise, if any key to undo was written again later, nothing is changed",
+        "If any key to undo was written again later",
         "The plan warns if it may undo writes from outside the given times",
     ],
 )
