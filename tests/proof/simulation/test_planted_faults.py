@@ -59,7 +59,7 @@ def test_one_partition_that_skips_a_shared_leadership_check_is_found(monkeypatch
 
     def skip_the_second(checks, replica):
         begin(checks, replica)
-        for request in checks._unsent.values():
+        for request in checks.unsent.values():
             if request.numbers[ROW_LENGTH::ROW_LENGTH] == [replica.group]:
                 _group, term, check_number, _commit = request.numbers[ROW_LENGTH:]
                 replica.core.on_confirmed(request.to, term, check_number)
