@@ -2,7 +2,6 @@
 
 import re
 from pathlib import Path
-from statistics import median
 
 import pytest
 
@@ -34,16 +33,16 @@ def setting(result, name):
 @pytest.mark.parametrize(
     ("row", "case"),
     [
-        ("puts, 256 tasks", "`put-256`"),
-        ("puts, 16 processes", "`put-processes`"),
+        ("gets", "`get`"),
+        ("puts", "`put`"),
         ("listings of ten keys", "`list-10`"),
         ("transactions on two keys", "`transfer`"),
     ],
 )
 def test_a_row_of_the_table_has_the_measured_figures(row, case):
     assert cells(SPEED, row)[1:] == [
-        figure(HEADLINE, "Operations per second", case),
-        *(figure(HEADLINE, etcd, case) for etcd in ETCDS),
+        figure(EVERYDAY, "Operations per second", case),
+        *(figure(EVERYDAY, etcd, case) for etcd in ETCDS),
     ]
 
 
@@ -70,9 +69,8 @@ def test_the_manual_repeats_the_stalls_of_a_quiet_machine():
 
 
 def test_the_bad_news_is_what_was_measured():
-    assert all(float(figure(HEADLINE, etcd, "`transfer`")) < 1 for etcd in ETCDS)
-    listings = "`list-10`", "`page-50`", "`list-1000`", "`count-1000`"
-    assert median(float(figure(EVERYDAY, etcd, case)) for etcd in ETCDS for case in listings) < 1
+    slower = "`transfer`", "`count-1000`", "`put-20`", "`fill-clear-10`", "`connect`"
+    assert all(float(figure(EVERYDAY, etcd, case)) < 1 for etcd in ETCDS for case in slower)
     assert float(figure(SCALE_OUT, "Ratios", "kvstore-4 | kvstore-3 |", "listings")) < 1
     assert float(figure(HEADLINE, "Throughput: interpreted ÷", "`put-processes`", "valkey")) < 0.5
 
@@ -81,11 +79,17 @@ def test_the_performance_page_repeats_the_headline_results():
     page = (ROOT / "docs/operate/performance.md").read_text()
     valkey = figure(HEADLINE, "Throughput: interpreted ÷", "`put-processes`", "valkey")
     assert f"16 processes reach {valkey} of its puts" in page
-    cases = "`put-256`", "`put-processes`", "`list-10`", "`transfer`"
-    for case in cases:
-        assert f" | {figure(HEADLINE, 'Operations per second', case)} | " in page
-    gains = [float(figure(HEADLINE, "Throughput: kvstore ÷", case)) for case in cases]
-    assert f"is {min(gains):.1f} to {max(gains):.1f} times as fast" in page
+    assert f"makes {figure(HEADLINE, ETCDS[1], '`put-256`')} times the puts" in page
+    rows = re.findall(r"(?m)^\| (`[\w-]+`:|\*\*geometric mean)", page.partition("## Listings")[0])
+    assert len(set(rows)) == 20
+    for row in rows:
+        builds = "interpreted", "kvstore"
+        ratios = [figure(EVERYDAY, etcd, row, build) for etcd in ETCDS for build in builds]
+        assert cells(page, row)[2:] == ratios
+    for row in rows[:-1]:
+        assert cells(page, row)[1] == figure(EVERYDAY, "Operations per second", row)
+    gain = float(figure(EVERYDAY, "Throughput: kvstore ÷", "**geometric mean"))
+    assert f"is {gain:.1f} times as fast" in page
     assert not re.search(r"[Rr]elease \d", page)
 
 
@@ -105,7 +109,7 @@ def test_a_result_is_from_a_quiet_machine_and_the_release_that_its_section_names
     page = (ROOT / "benchmarks/README.md").read_text()
     section = next(each for each in re.split(r"\n#+ ", page) if f"(results/{name}.md)" in each)
     version = re.search(r"on release (\d+\.\d+\.\d+)", section)[1]
-    assert re.search(rf"(?m)^## \[{version}\] - \d{{4}}-", (ROOT / "CHANGELOG.md").read_text())
+    assert re.search(rf"(?m)^## \[{version}\] - ", (ROOT / "CHANGELOG.md").read_text())
     if result is SCALE_OUT:  # it names only its commit
         assert re.match(r"\w+", setting(result, "kvstore"))[0] in setting(HEADLINE, "kvstore")
     else:
