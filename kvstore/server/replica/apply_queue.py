@@ -232,7 +232,7 @@ class ApplyQueue:
         if self._new:
             self._run(self._awaited_groups)
             self._new.clear()
-        if self._bytes < DELAYED_BYTES_MAX:
+        if not self.has_surplus:
             self._awaited_write = None
         elif self._may_apply_surplus(write_in_flight):
             self._run(self._surplus_groups)

@@ -68,7 +68,7 @@ class Rounds(HostPart):
         pipeline, applies, scans = self.pipeline, self.applies, self._merged_scans
         # New entries could not be written during a log write, so proposals wait and share the next
         # sync. They also wait while the engine refuses entries, because they could not be applied.
-        if self.proposer.writers and not pipeline.is_busy and not applies.refused_ticks:
+        if self.proposer.writers and not pipeline.is_busy and not applies.is_refused:
             self.proposer.propose()
             if self._traces is not None:
                 for group, entry in self._traces.on_proposed(began_s, self._shared.replicas):
